@@ -73,7 +73,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.job }}: only the leader has the new writes"
-          description: "The witness stands in for a member that is away, behind or slow. Bring that member back, or check its disk and its link. See start/two-sites.md, \"The witness\"."
+          description: "The witness stands in for a member that is away, behind or slow. Bring that member back, or check its disk and its link. After the repair of a slow member, the alert lasts until a write has two copies: in an idle cluster, put any key. See start/two-sites.md, \"The witness\"."
       - alert: EtcdDatabaseDamaged
         expr: ferrite_database_damaged{job=~".*etcd.*"} == 1
         for: 2m

@@ -14,7 +14,7 @@ use prost::Message as _;
 
 use self::deferral::Deferral;
 use crate::log::{Log, Position};
-use crate::record::Record;
+use crate::record::{Record, Write};
 use crate::timing::Timing;
 use crate::wire::{self, EARLY_CAMPAIGN, FROM_WITNESS};
 
@@ -91,7 +91,10 @@ pub struct Witness {
     name: String,
     election_ticks: usize,
     record: Record,
+    /// The whole record must be written.
     is_dirty: bool,
+    /// At least the position of the committed entry must be written.
+    is_commit_due: bool,
     term: TermState,
     /// The ticks for which the last leader may rely on no other being elected.
     lease_ticks: usize,
@@ -115,6 +118,7 @@ impl Witness {
             term: TermState::begin(&record.log, election_ticks, record.has_one_copy),
             record,
             is_dirty: false,
+            is_commit_due: false,
             lease_ticks: 0,
             has_leader_stopped: false,
             publish_ticks: 0,
@@ -170,12 +174,15 @@ impl Witness {
         std::mem::take(&mut self.at_once)
     }
 
-    /// Returns the record if it must be written, and the messages to send when it and all earlier ones are on disk.
-    pub fn take_write(&mut self) -> (Option<Record>, Vec<Message>) {
-        (
-            std::mem::take(&mut self.is_dirty).then(|| self.record.clone()),
-            std::mem::take(&mut self.after_sync),
-        )
+    /// Returns what must be written, and the messages to send when it and all earlier writes are on disk.
+    pub fn take_write(&mut self) -> (Option<Write>, Vec<Message>) {
+        let (term, index) = self.record.committed();
+        let is_commit_due = std::mem::take(&mut self.is_commit_due);
+        let write = match std::mem::take(&mut self.is_dirty) {
+            true => Some(Write::Record(Box::new(self.record.clone()))),
+            false => is_commit_due.then_some(Write::Commit(term, index)),
+        };
+        (write, std::mem::take(&mut self.after_sync))
     }
 
     /// Returns the changes of the membership since the last call.
@@ -389,8 +396,6 @@ impl Witness {
             if has_one_copy || self.record.log.committed.term == self.record.term {
                 self.set_one_copy(has_one_copy);
             }
-        } else {
-            self.term.deferral.note_heartbeat(self.term.matched);
         }
         self.at_once.push(Message {
             context: heartbeat.context,
@@ -443,12 +448,7 @@ impl Witness {
         let last = append.index + append.entries.len() as u64;
         term.matched = term.matched.max(last);
         if last > term.sent {
-            term.deferral.note_append(last);
-        }
-        if append.index != term.sent {
-            term.deferral.note_probe(term.matched);
-        } else if last == term.sent && append.commit <= term.committed && !term.leader_decides {
-            term.deferral.note_reminder(term.matched);
+            term.deferral.note_append();
         }
         term.sent = term.sent.max(last);
         append
@@ -482,7 +482,6 @@ impl Witness {
         }
         self.term.sent = self.term.sent.max(index);
         self.term.matched = self.term.matched.max(index);
-        self.term.deferral.note_probe(self.term.matched);
         self.release(index, true);
     }
 
@@ -534,8 +533,7 @@ impl Witness {
             self.record.log.truncate(stored);
         }
         self.term.stored = index;
-        self.is_dirty |= stored > self.term.deferral.written()
-            && (stored > self.term.committed || self.is_progress_watched());
+        self.is_dirty |= stored > self.term.deferral.written().max(self.term.committed);
         let committed = self.term.committed.min(index);
         self.term.held.commit(committed);
         for entry in self.record.log.commit(committed) {
@@ -544,7 +542,7 @@ impl Witness {
         self.acknowledge(must_answer);
     }
 
-    /// Whether the leader decides anything by the acknowledgements of committed entries, such as the promotion of a learner.
+    /// Whether the leader expects each acknowledgement at once, as for the promotion of a learner.
     fn is_progress_watched(&self) -> bool {
         let Record { id, cluster, .. } = &self.record;
         let votes = (cluster.member(*id)).is_some_and(|it| it.is_witness() && !it.is_learner);
@@ -553,11 +551,15 @@ impl Witness {
 
     /// Acknowledges what is on disk after the next write. An append is always answered, because an earlier response may be lost.
     fn acknowledge(&mut self, must_answer: bool) {
+        let is_watched = self.is_progress_watched();
         let term = &mut self.term;
         let before = term.deferral.written();
-        self.is_dirty |= term.deferral.is_due(term.stored);
-        if self.is_dirty {
-            term.deferral.note_write(term.stored, term.matched);
+        if self.is_dirty
+            || term.deferral.is_due(term.stored)
+            || (is_watched && term.stored > before)
+        {
+            term.deferral.note_write(term.stored);
+            self.is_commit_due = true;
         }
         let written = term.deferral.written();
         if written > before || must_answer {

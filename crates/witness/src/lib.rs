@@ -22,5 +22,5 @@ pub mod wire;
 
 pub use follower::{Applied, Fault, Witness};
 pub use gate::{Gate, Indexes};
-pub use record::Record;
+pub use record::{Record, Write};
 pub use timing::stall_ticks;

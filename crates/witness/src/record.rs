@@ -29,6 +29,15 @@ pub struct Record {
     pub(crate) log: Log,
 }
 
+/// What a witness must sync before it responds.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Write {
+    /// Its whole state.
+    Record(Box<Record>),
+    /// The term and the index of a committed entry. [`Record::commit`] adds it to the last whole state.
+    Commit(Term, LogIndex),
+}
+
 impl Record {
     /// The state of a witness that bootstraps `cluster`, or that joins it if it has no members.
     pub fn new(id: MemberId, cluster: Cluster) -> Record {
@@ -54,6 +63,15 @@ impl Record {
     /// The term and the index of the last committed entry.
     pub fn committed(&self) -> (Term, LogIndex) {
         (self.log.committed.term, self.log.committed.index)
+    }
+
+    /// Moves on to a committed entry. No entry up to it may change the membership.
+    pub fn commit(&mut self, term: Term, index: LogIndex) {
+        if self.log.term(index) == Some(term) {
+            self.log.commit(index);
+        } else if index > self.log.committed.index {
+            self.log = Log::after(Position { term, index });
+        }
     }
 
     /// The term and the index of the last entry.

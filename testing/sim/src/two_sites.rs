@@ -476,8 +476,8 @@ impl Sites {
         };
         let mut messages = witness.core.take_messages();
         if !self.machines[WITNESS].is_disk_stalled {
-            let (record, responses) = witness.core.take_write();
-            if record.is_some_and(|it| {
+            let (write, responses) = witness.core.take_write();
+            if write.is_some_and(|it| {
                 witness_file::write(&member.faulty_disk, &member.config, &it).is_err()
             }) {
                 self.stats.count("witnesses that ended in a write");

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use ferrite_apply::AppliedPosition;
 use ferrite_lifecycle::answer::{Answers, Program, Request, Role, Running};
@@ -16,6 +17,23 @@ use crate::database::history_file::HistoryFile;
 use crate::handle::membership::HEALTHY_AFTER;
 use crate::stage::raft::Input;
 use crate::{Config, Node};
+
+/// Lets a leader wait until each connected witness has acknowledged the log up to `goal`, but at most for an election timeout.
+///
+/// A witness syncs committed entries a few ticks late. Only the acknowledgement shows that its disk answers.
+pub(super) async fn await_witnesses(node: &Node, goal: LogIndex) {
+    let deadline = Instant::now() + node.config().election_timeout();
+    let is_awaited = |id| {
+        node.transport().active_since(id).is_some()
+            && (node.status().matched().get(&id)).is_some_and(|matched| *matched < goal)
+    };
+    while node.status().is_leader()
+        && (node.published().cluster().witnesses()).any(|it| is_awaited(it.id))
+        && Instant::now() < deadline
+    {
+        tokio::time::sleep(node.config().tick).await;
+    }
+}
 
 /// The state of a running member.
 pub struct Observation {
@@ -128,11 +146,6 @@ impl Observation {
         decide: impl FnOnce(&Facts<'_>) -> T,
     ) -> T {
         let is_behind = |id: &MemberId| {
-            // A witness that votes acknowledges committed entries late. Its statement tells whether it receives them.
-            let goal = match self.cluster.member(*id) {
-                Some(it) if it.is_witness() && !it.is_learner => LogIndex::ZERO,
-                _ => goal,
-            };
             self.leader == self.id()
                 && self
                     .matched

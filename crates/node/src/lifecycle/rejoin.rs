@@ -8,7 +8,7 @@ use ferrite_lifecycle::succession::returning_voter;
 use ferrite_lifecycle::{Backoff, Wait};
 use ferrite_proto::LogIndex;
 
-use super::observation::Observation;
+use super::observation::{Observation, await_witnesses};
 use super::questions;
 use crate::presence::Topic;
 use crate::{Error, Node};
@@ -81,6 +81,7 @@ pub async fn run(node: Node) {
 
 /// Decides and executes one step. Returns whether this member has changed the membership.
 async fn step(node: &Node, request: Option<&Request>, goal: LogIndex) -> Result<bool, RejoinError> {
+    await_witnesses(node, goal).await;
     let answers = questions::ask(node.config(), &Observation::of(node).urls_to_ask(request)).await;
     let seen = Observation::of(node);
     let step = seen.decide(&answers, request, goal)?;

@@ -123,7 +123,7 @@ fn open(
 ) -> Result<RecoveredWitness, StartError> {
     record.cluster.max_learners = config.max_learners;
     // After a kill, the last write may exist only in memory.
-    witness_file::write(disk, config, &record).map_err(io("write", &path(config)))?;
+    witness_file::reset(disk, config, &record).map_err(io("write", &path(config)))?;
     // etcd would take the directory for an empty one, and run under this ID. It cannot open a directory as its database.
     disk.fs()
         .create_dir_all(&config.database())

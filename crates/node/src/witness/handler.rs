@@ -20,6 +20,8 @@ pub(super) enum Input {
     Message(Box<Message>),
     Stopped(MemberId),
     Removed,
+    /// The process is to end. Its sender waits for room in the queue.
+    Stop,
     LogIsLost(String),
 }
 

@@ -10,6 +10,7 @@ use ferrite_membership::{Version, version_policy};
 use ferrite_peer::{Handler as _, Transport};
 use ferrite_proto::raftpb::Message;
 use ferrite_proto::{LogIndex, MemberId};
+use ferrite_witness::Write;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -43,6 +44,8 @@ const INPUTS_MAX: usize = 1024;
 pub enum End {
     /// Its ID was removed.
     Removed,
+    /// [`WitnessNode::stop`] was called.
+    Stopped,
     /// It cannot go on.
     Failed(StartError),
 }
@@ -110,8 +113,13 @@ impl WitnessNode {
             tasks.spawn(node.clone().run_rounds());
             let end = node.run(receiver).await;
             node.transport.stop();
-            end.map_or_else(End::Failed, |()| End::Removed)
+            end.unwrap_or_else(End::Failed)
         })
+    }
+
+    /// Makes the witness write its whole record, and end. Ferrite 0.3.0 reads only that record.
+    pub async fn stop(&self) {
+        let _has_ended = self.shared.inputs.send(Input::Stop).await;
     }
 
     /// The configuration from the start.
@@ -186,8 +194,7 @@ impl WitnessNode {
         }
     }
 
-    /// Returns when the witness is removed.
-    async fn run(&self, mut inputs: mpsc::Receiver<Input>) -> Result<(), StartError> {
+    async fn run(&self, mut inputs: mpsc::Receiver<Input>) -> Result<End, StartError> {
         let (mut ticks, mut write, mut reported) = (
             interval(self.config().tick),
             JoinSet::new(),
@@ -200,7 +207,8 @@ impl WitnessNode {
                     Some(Input::Message(message)) => self.receive(*message)?,
                     Some(Input::Stopped(id)) => self.stage.lock().core.note_stopped(id),
                     Some(Input::LogIsLost(reason)) => return Err(self.mark_lost(reason)),
-                    Some(Input::Removed) | None => return Ok(()),
+                    Some(Input::Removed) | None => return Ok(End::Removed),
+                    Some(Input::Stop) => break,
                 },
                 _ = ticks.tick() => {
                     self.watch_disk();
@@ -218,18 +226,28 @@ impl WitnessNode {
             if write.is_empty() && inputs.is_empty() {
                 match stage.core.take_write() {
                     (None, responses) => messages.extend(responses),
-                    (Some(record), responses) => {
+                    (Some(due), responses) => {
                         let (node, responses) = (self.clone(), stage.stamp(responses));
                         self.shared.disk_watch.lock().begin_write();
                         write.spawn_blocking(move || {
-                            witness_file::write(&node.disk, node.config(), &record)
-                                .map(|()| responses)
+                            witness_file::write(&node.disk, node.config(), &due).map(|()| responses)
                         });
                     }
                 }
             }
             self.transport.send(stage.stamp(messages));
         }
+        // The record covers the write in progress, also if that fails.
+        let _covered = write.join_next().await;
+        let record = Write::Record(Box::new(self.stage.lock().core.record().clone()));
+        let node = self.clone();
+        tokio::task::spawn_blocking(move || {
+            witness_file::write(&node.disk, node.config(), &record)
+        })
+        .await
+        .unwrap_or_else(|stopping| Err(stopping.into()))
+        .map_err(io("write", &witness_file::path(self.config())))?;
+        Ok(End::Stopped)
     }
 
     fn receive(&self, message: Message) -> Result<(), StartError> {

@@ -118,10 +118,10 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
     };
     let recovered = match recovered {
         Started::Member(recovered) => *recovered,
-        Started::Witness(recovered) => tokio::select! {
-            outcome = witness::run(&program, node_config, &config.http_settings, *recovered, ports) => return outcome,
-            number = signals.recv() => return Ok(Outcome::Signal(number)),
-        },
+        Started::Witness(it) => {
+            let (settings, stop) = (&config.http_settings, signals.recv());
+            return witness::run(&program, node_config, settings, *it, ports, stop).await;
+        }
     };
     let on_fatal = program.clone().on_fatal(node_config.clone());
     let runtimes = peer_threads::start().map_err(RunError::Runtime)?;

@@ -9,7 +9,7 @@ use ferrite_lifecycle::rejoin::Change;
 use ferrite_membership::{Cluster, Member, witness_name};
 use ferrite_proto::raftpb::{Entry, EntryType, Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
-use ferrite_witness::{Gate, Indexes, Record, Witness, wire};
+use ferrite_witness::{Gate, Indexes, Record, Witness, Write, wire};
 use prost::Message as _;
 
 use crate::search::{Successors, System, require};
@@ -103,12 +103,16 @@ impl World {
         self.witness
             .step(message)
             .map_err(|fault| fault.to_string())?;
-        let (_, _, (record, responses)) = (
+        let (_, _, (write, responses)) = (
             self.witness.take_messages(),
             self.witness.take_applied(),
             self.witness.take_write(),
         );
-        record.into_iter().for_each(|record| self.on_disk = record);
+        match write {
+            Some(Write::Record(record)) => self.on_disk = *record,
+            Some(Write::Commit(term, index)) => self.on_disk.commit(term, index),
+            None => {}
+        }
         let is_unwritten = |it: &Message| {
             it.msg_type() == MessageType::MsgAppResp
                 && !it.reject
@@ -320,7 +324,6 @@ impl TwoMachines {
             (at, "tells the witness"),
             fed.clone().count(at, 0, acknowledged)?,
         ));
-        // The witness writes committed entries late only if the leader continues its last append.
         let matched = own.lead.as_ref().map_or(0, |it| it.1);
         if 0 < matched && matched < own.committed {
             let mut next = world.clone();
@@ -332,7 +335,8 @@ impl TwoMachines {
         }
         if own.log.iter().all(|it| !it.1) {
             if own.indexes().copied == LogIndex(own.log.len() as u64)
-                && acknowledged == own.log.len()
+                && acknowledged.max(own.committed) == own.log.len()
+                && own.term == fed.on_disk.term
             {
                 fed.tick(at, self.has_gate);
                 out.automatic.push(((at, "is idle for a tick"), fed.into()));

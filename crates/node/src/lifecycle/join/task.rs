@@ -14,7 +14,7 @@ use ferrite_proto::{LogIndex, MemberId};
 use super::round::{self, Round};
 use super::search;
 use crate::database::disk::Disk;
-use crate::lifecycle::observation::Observation;
+use crate::lifecycle::observation::{Observation, await_witnesses};
 use crate::lifecycle::questions::{self, Denial};
 use crate::lifecycle::rejoin::execute;
 use crate::presence::Topic;
@@ -39,6 +39,7 @@ pub async fn run(node: Node) {
             backoff.reset();
         }
         if round::begin(config, &seen, began.elapsed()) || !is_complete {
+            await_witnesses(&node, goal).await;
             let answers = search::run(config, round::search(config, &seen)).await;
             is_complete = finish(
                 &node,
@@ -128,6 +129,7 @@ pub(crate) async fn write_orders(
 
 /// Asks the connected members, and the sender of a request.
 pub(crate) async fn ask_connected(node: &Node, request: Option<&Request>, goal: LogIndex) -> Round {
+    await_witnesses(node, goal).await;
     let urls = round::urls_to_ask(node.config(), &Observation::of(node), request);
     let answers = questions::ask(node.config(), &urls).await;
     Round::new(node.config(), Observation::of(node), answers, goal)

@@ -12,13 +12,14 @@ use super::{Outcome, Ports, RunError, serve_peers};
 use crate::config::http::HttpSettings;
 use crate::process::sd_notify;
 
-/// Returns when the witness is removed. It has nothing to flush, so a signal may end it at any moment.
+/// Returns when the witness is removed, or when `signal` has given the number of a signal.
 pub(super) async fn run(
     program: &Program,
     config: Config,
     settings: &Arc<HttpSettings>,
     recovered: RecoveredWitness,
     ports: Ports,
+    signal: impl Future<Output = i32>,
 ) -> Result<Outcome, RunError> {
     let record = &recovered.record;
     tracing::info!(
@@ -38,20 +39,24 @@ pub(super) async fn run(
     });
     let _peers = serve_peers(&witness.transport, &fallback, ports.peer)?;
     sd_notify::ready();
+    tokio::pin!(running, signal);
     let end = tokio::select! {
-        end = running => end,
+        end = &mut running => end,
+        number = &mut signal => {
+            if let ((), End::Failed(error)) = tokio::join!(witness.stop(), running) {
+                return Err(error.into());
+            }
+            return Ok(Outcome::Signal(number));
+        }
         never = Probes::of_witness(&witness, settings).answer(ports.metrics.iter().chain(&ports.client)) => match never {},
     };
     if let End::Failed(error) = end {
         program.restart_if_lost(witness.config(), &error.to_string());
         return Err(error.into());
     }
-    program
-        .restart_if_replaced(
-            witness.config().clone(),
-            witness.disk.clone(),
-            witness.observe(),
-        )
-        .await;
-    Ok(Outcome::Removed)
+    let (config, disk) = (witness.config().clone(), witness.disk.clone());
+    tokio::select! {
+        () = program.restart_if_replaced(config, disk, witness.observe()) => Ok(Outcome::Removed),
+        number = signal => Ok(Outcome::Signal(number)),
+    }
 }

@@ -1,11 +1,16 @@
 //! How often a witness writes, and what it and the tools report about its disk and about copies.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Ferrite};
+use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite};
 use ferrite_testkit::{
-    Cluster, Member, Workload, calls, pb, put_until_accepted, run_ferrite, wait_until,
+    Cluster, Member, Ports, Workload, calls, pb, put_until_accepted, run_ferrite, wait_until,
 };
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{Instant, sleep_until};
 
 use super::two_sites::{has_copies, third_voter, two_sites};
 use crate::limits::fairness::{patient, sample};
@@ -44,8 +49,8 @@ async fn a_hanging_disk_is_reported(kind: ServerKind) {
     let cluster = settled(builder.start().await).await;
     let id = third_voter(&cluster, "m2+witness").await.id;
     let witness = cluster.member(WITNESS);
-    // A write has two syncs, so it outlasts the request timeout.
-    witness.set_sync_time(Duration::from_secs(8));
+    // A write outlasts the request timeout.
+    witness.set_sync_time(Duration::from_secs(12));
     let load = Workload::new().writers(1).pause(Duration::from_millis(100));
     let load = load.through(0).start(&cluster);
     witness.await_log(STALL).await;
@@ -136,47 +141,148 @@ async fn the_witness_writes_rarely_beside_etcd() {
     the_witness_writes_rarely(Etcd35).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ETCD_ORACLE_DIR"]
-async fn a_witness_with_unwritten_entries_passes_the_leadership_of_etcd_on() {
-    let _turn = beside_others().await;
-    let builder = two_sites(Etcd, Etcd).election_ms(STABLE_ELECTION_MS);
-    let cluster = settled(builder.start().await).await;
+/// Passes a connection on. Its responses, which carry the streams, take 100 ms if the witness is at either end.
+async fn relay(mut near: TcpStream, port: u16, witness: Arc<AtomicU64>) -> std::io::Result<()> {
+    let mut far = TcpStream::connect(("127.0.0.1", port)).await?;
+    near.set_nodelay(true)?;
+    let ((mut requests, mut to_near), (mut responses, mut to_far)) = (near.split(), far.split());
+    let mut chunk = [0; 4_096];
+    let length = requests.read(&mut chunk).await?;
+    to_far.write_all(&chunk[..length]).await?;
+    let head = String::from_utf8_lossy(&chunk[..length]).to_lowercase();
+    let (on_the_way, mut arrivals) = tokio::sync::mpsc::unbounded_channel();
+    let send = async move {
+        while let Ok(length @ 1..) = responses.read(&mut chunk).await {
+            let is_far = head.contains(&format!(": {:x}\r", witness.load(Ordering::Relaxed)));
+            let arrival = Instant::now() + Duration::from_millis(100 * u64::from(is_far));
+            let _closed = on_the_way.send((arrival, chunk[..length].to_vec()));
+        }
+    };
+    let deliver = async {
+        while let Some((arrival, bytes)) = arrivals.recv().await {
+            sleep_until(arrival).await;
+            to_near.write_all(&bytes).await?;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        ended = async { tokio::join!(send, deliver).1 } => ended,
+        ended = tokio::io::copy(&mut requests, &mut to_far) => ended.map(drop),
+    }
+}
+
+async fn a_distant_witness_passes_the_leadership_on(kind: ServerKind) {
+    let (_turn, mut ports) = (beside_others().await, Ports::default());
+    let cluster = two_sites(kind, kind)
+        .election_ms(STABLE_ELECTION_MS)
+        .build();
+    let witness = Arc::new(AtomicU64::new(u64::MAX));
+    for member in cluster.members() {
+        let (port, witness) = (ports.take(), Arc::clone(&witness));
+        let listener = TcpListener::bind(wire::address(member.peer_url())).await;
+        let listener = listener.expect("the peer port");
+        tokio::spawn(async move {
+            while let Ok((near, _)) = listener.accept().await {
+                tokio::spawn(relay(near, port, Arc::clone(&witness)));
+            }
+        });
+        let flag = format!("--listen-peer-urls=http://127.0.0.1:{port}");
+        member.start_as_with(member.kind(), &[&flag]);
+    }
+    let cluster = settled(cluster).await;
     let target_id = third_voter(&cluster, "m2+witness").await.id;
-    let client = cluster.client(0);
-    wait_until("the other member leads", async || {
-        put_until_accepted(&client, "key").await;
-        let (mut maintenance, request) =
-            (client.maintenance(), pb::MoveLeaderRequest { target_id });
+    witness.store(target_id, Ordering::Relaxed);
+    for _ in 0..4 {
+        let leader = cluster.leader().await;
+        let load = Workload::new().writers(1).pause(Duration::from_millis(50));
+        let load = load.through(leader).start(&cluster);
+        load.wait_for(20).await;
+        load.stop().await;
+        has_copies(&cluster, 2).await;
+        let mut maintenance = cluster.client(leader).maintenance();
         // etcd answers only when the witness leads, and gives the transfer up after an election timeout.
-        let limit = Duration::from_millis(STABLE_ELECTION_MS / 2);
-        let _never = tokio::time::timeout(limit, maintenance.move_leader(request)).await;
-        cluster.leader().await == 1
-    })
-    .await;
+        tokio::spawn(async move {
+            let request = pb::MoveLeaderRequest { target_id };
+            maintenance.move_leader(request).await.is_ok()
+        });
+        wait_until("the other member leads", async || {
+            cluster.leader().await == 1 - leader
+        })
+        .await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_witness_with_unwritten_entries_counts_as_healthy() {
+#[ignore = "needs ETCD_ORACLE_DIR, ETCD_36_DIR, ETCD_35_DIR"]
+async fn a_distant_witness_passes_each_transfer_of_etcd_on() {
+    for kind in [Etcd, Etcd36, Etcd35] {
+        a_distant_witness_passes_the_leadership_on(kind).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_leaves_only_while_the_disk_of_the_witness_answers() {
     let _turn = beside_others().await;
-    let cluster = two_sites(Ferrite, Ferrite)
-        .election_ms(STABLE_ELECTION_MS)
-        .build();
+    let builder = two_sites(Ferrite, Ferrite).sync_time(Duration::ZERO);
+    let cluster = builder.election_ms(STABLE_ELECTION_MS).build();
     let flags = ["--join", cluster.member(0).peer_url(), "--auto-init"];
     for member in cluster.members() {
         member.start_as_with(member.kind(), &flags);
     }
     let cluster = settled(cluster).await;
-    let load = Workload::new().writers(1).pause(Duration::from_millis(200));
+    let (client, witness) = (cluster.client(0), cluster.member(WITNESS));
+    witness.set_sync_time(Duration::from_millis(3 * STABLE_ELECTION_MS));
+    let load = Workload::new().writers(1).pause(Duration::from_millis(50));
     let load = load.through(0).start(&cluster);
     load.wait_for(3).await;
     let output = etcdctl(&cluster, "member leave m1");
-    assert_eq!(
-        calls::members(&cluster.client(0)).await.len(),
-        2,
-        "{output}"
-    );
+    assert_eq!(calls::members(&client).await.len(), 3, "{output}");
+
+    witness.set_sync_time(Duration::ZERO);
+    wait_until("the member leaves", async || {
+        etcdctl(&cluster, "member leave m1");
+        calls::members(&client).await.len() == 2
+    })
+    .await;
     load.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_slots_outlast_a_kill_and_a_clean_stop_needs_none() {
+    let _turn = beside_others().await;
+    let builder = two_sites(Ferrite, Ferrite).election_ms(STABLE_ELECTION_MS);
+    let cluster = settled(builder.start().await).await;
+    let (client, witness) = (cluster.client(0), cluster.member(WITNESS));
+    let file = witness.data_dir().join("member/witness.commit");
+    let slots = || std::fs::read(&file).expect("the slots");
+    for is_clean in [false, true] {
+        // A write begins after the acknowledgement of the one before.
+        for _ in 0..3 {
+            let before = slots();
+            wait_until("a slot is written", async || {
+                put_until_accepted(&client, "key").await;
+                slots() != before
+            })
+            .await;
+        }
+        if is_clean {
+            witness.terminate().await;
+            // Ferrite 0.3.0 does not read it.
+            std::fs::remove_file(&file).expect("the slots");
+        } else {
+            witness.kill9();
+        }
+        // A witness that has forgotten an acknowledgement ends at the first heartbeat.
+        witness.start();
+        let address = wire::address(witness.endpoint());
+        wait_until("it listens", async || {
+            TcpStream::connect(&address).await.is_ok()
+        })
+        .await;
+        has_copies(&cluster, 2).await;
+    }
+    cluster.member(1).kill9();
+    put_until_accepted(&client, "key").await;
 }
 
 async fn rare_writes_with_one_copy_are_counted(kind: ServerKind) {
