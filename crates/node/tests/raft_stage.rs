@@ -429,3 +429,20 @@ fn a_follower_replaces_a_leader_that_commits_nothing_only_with_the_pre_votes_of_
         assert_eq!(stage.leadership().term, Term(term));
     }
 }
+
+/// The write may have no entry, as that of a new term.
+#[test]
+fn a_follower_whose_write_outlasts_the_request_timeout_falls_silent_if_an_election_is_wanted() {
+    for is_wanted in [false, true] {
+        let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+        let mut answers = |disk_stalled| {
+            let heartbeat = message(MessageType::MsgHeartbeat, MemberId(2), Term(1));
+            let asks = is_wanted.then(|| message(MessageType::MsgPreVote, MemberId(3), Term(2)));
+            let inputs = [Input::Tick { disk_stalled }, heartbeat].into_iter();
+            !stage.step(inputs.chain(asks)).send.is_empty()
+        };
+        assert!((0..60).all(|_| answers(true)));
+        assert_eq!(answers(true), !is_wanted);
+        assert!(answers(false));
+    }
+}

@@ -83,7 +83,7 @@ pub enum StartError {
     },
     /// etcd 3.6 has counted a member as a voter, and lists it as a learner.
     #[error(
-        "the database lists member {0:x} as a learner, but the log knows it as a voter: etcd 3.6 has kept outdated members from etcd 3.5. Start the previous program again, and replace this member (etcdutl takeover replace)"
+        "the database lists member {0:x} as a learner, but the log knows it as a voter: etcd 3.6 has kept outdated members from etcd 3.5. Remove this member and add it anew, or move its data directory away and start it with --auto-rejoin"
     )]
     OutdatedLearner(MemberId),
     /// The log's commit index is beyond its last entry.

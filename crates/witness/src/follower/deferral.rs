@@ -72,7 +72,7 @@ mod tests {
         let mut count = 0;
         for _ in 0..60 {
             (0..appends).for_each(|_| deferral.note_append());
-            last = last + entries;
+            last += entries;
             deferral.tick(last);
             if deferral.is_due(last) {
                 deferral.note_write(last);

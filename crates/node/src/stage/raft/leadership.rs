@@ -212,11 +212,11 @@ impl<R> RaftStage<R> {
     /// help if that quorum needs two members that hear the leader, or one of etcd.
     ///
     /// A leader is in the way if its commits take the request timeout and it does not hear a voter. A follower cannot tell whether
-    /// the others commit. It is in the way if its writes take that long and another member asks for votes.
+    /// the others commit. It is in the way if its write has taken that long and another member asks for votes.
     fn is_in_the_way(&self) -> bool {
         let limit = self.params.hold_ticks;
         if !self.raw.is_leader() {
-            return self.is_election_wanted && self.disk_lag.recent_ticks() >= limit;
+            return self.is_election_wanted && self.write_ticks >= limit;
         }
         let is_unheard = |id: &MemberId| *id != self.params.id && !self.is_heard(*id);
         self.commit_lag.recent_ticks().min(self.led_ticks()) >= limit
@@ -224,8 +224,10 @@ impl<R> RaftStage<R> {
     }
 
     pub(super) fn tick_leadership(&mut self, disk_stalled: bool) {
-        let stored = ferrite_raft::Storage::last_index(self.raw.storage());
-        self.disk_lag.tick(stored, self.raw.last_index());
+        self.write_ticks = match disk_stalled {
+            true => self.params.election_ticks.max(self.write_ticks + 1),
+            false => 0,
+        };
         self.is_election_wanted &= disk_stalled;
         // Such a leader steps down. A follower falls silent, as one of etcd is during every write.
         self.is_silent = disk_stalled && self.is_in_the_way();

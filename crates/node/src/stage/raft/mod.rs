@@ -311,8 +311,8 @@ pub struct RaftStage<R> {
     is_election_wanted: bool,
     /// Whether this member answers no heartbeats; see `is_in_the_way`.
     is_silent: bool,
-    /// For how long entries wait for this member's log.
-    disk_lag: Lag,
+    /// The ticks for which the current write to the log has lasted, once it counts as stalled.
+    write_ticks: usize,
     /// For how long entries wait for their commit.
     commit_lag: Lag,
     /// For a leader: for how long entries wait for a quorum without it.
@@ -360,7 +360,7 @@ impl<R> RaftStage<R> {
             read_context,
             is_election_wanted: false,
             is_silent: false,
-            disk_lag: Lag::default(),
+            write_ticks: 0,
             commit_lag: Lag::default(),
             followers_lag: Lag::default(),
             stalled_ticks: 0,

@@ -5,8 +5,9 @@ use ferrite_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use ferrite_proto::raftpb::{Entry, Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite};
-use ferrite_testkit::{Cluster, calls, put_until_accepted, wait_until};
+use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls, put_until_accepted, wait_until};
 use prost::Message as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::two_sites::{third_voter, two_sites};
 use crate::support::wire;
@@ -26,8 +27,11 @@ async fn deliver(cluster: &Cluster, to: usize, mut message: Message) {
         header.cluster_id
     );
     let request = [head.as_bytes(), &body].concat();
-    let response = wire::told(cluster.member(to).peer_url(), &request).await;
-    assert!(response.starts_with(b"HTTP/1.1 204"));
+    // etcd may take seconds to close the connection.
+    let (mut stream, mut status) = (wire::connect(cluster.member(to).peer_url()).await, [0; 12]);
+    stream.write_all(&request).await.expect("a request");
+    let response = tokio::time::timeout(WAIT_TIMEOUT, stream.read_exact(&mut status)).await;
+    assert_eq!(&status, b"HTTP/1.1 204", "{response:?}");
 }
 
 /// The proposal with which a witness of 0.3.0 publishes this name.
