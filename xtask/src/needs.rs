@@ -84,7 +84,7 @@ const NEEDS: &[(&str, InCi, Source)] = &[
     ("systemd-analyze", InCi::Optional, Source::Program),
     ("go", InCi::Required, Source::Machine(|| setup::go().is_ok())),
     ("root", InCi::Required, Source::Machine(|| succeeds("unshare", &["--mount", "--net", "true"]))),
-    ("tun", InCi::Optional, Source::Machine(|| Path::new("/dev/net/tun").exists())),
+    ("tun", InCi::Required, Source::Machine(|| Path::new("/dev/net/tun").exists())),
     ("fuse", InCi::Required, Source::Machine(|| ["/dev/fuse", "/dev/loop-control"].iter().all(|it| Path::new(it).exists()))),
     ("mkfs", InCi::Required, Source::Custom(has_mkfs, || setup::packages(&["e2fsprogs", "xfsprogs", "iproute2"]))),
     ("network", InCi::Optional, Source::Machine(has_default_route)),

@@ -59,6 +59,8 @@ pub const TRANSFER_AFTER_TIMEOUTS: usize = 3;
 pub const TRANSFER_BURST: usize = 3;
 /// Election timeouts between further transfers to one member, so that a crash loop costs one election a minute.
 pub const TRANSFER_INTERVAL_TIMEOUTS: usize = 60;
-/// Intervals for which a member does not ask again after its link was too slow for a leader, at the first time and at each further
-/// one. Only leading shows that, and delays writes by some seconds.
-pub const CONGESTION_INTERVALS: [usize; 3] = [1, 10, 60];
+/// Most padding of one read with which a member tries its link before it asks for the leadership. Ten a second try 10 MB/s.
+pub const PROBE_BYTES_MAX: usize = 1 << 20;
+/// Intervals for which a member does not ask again after its link was too slow for a leader. Only leading shows that, and writes fail
+/// meanwhile.
+pub const CONGESTION_INTERVALS: usize = 60;

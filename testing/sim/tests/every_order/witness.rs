@@ -215,7 +215,7 @@ impl World {
                 };
                 self.tell(at, MessageType::MsgVote, request, None)?
                     .iter()
-                    .any(|it| !it.reject)
+                    .any(|it| it.msg_type() == MessageType::MsgVoteResp && !it.reject)
             }
         };
         let own = &mut self.machines[at];

@@ -4,6 +4,7 @@
 //! this process that waited for its own drive could not be killed.
 
 use std::fs::File;
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -177,7 +178,7 @@ impl Machine {
     pub fn unexplained_end(&mut self) -> Option<ExitStatus> {
         let status = self.process.as_mut()?.try_wait().expect("a child")?;
         self.process = None;
-        (!self.may_end).then_some(status)
+        (!self.may_end || status.signal() == Some(libc::SIGSEGV)).then_some(status)
     }
 
     /// Sends a signal to the process. Returns whether there is one.

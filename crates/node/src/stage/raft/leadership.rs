@@ -17,7 +17,7 @@ impl<R> RaftStage<R> {
 
     /// Whether this leader is transferring its leadership. It accepts no proposals then.
     pub(super) fn is_transferring(&self) -> bool {
-        self.raw.basic_status().lead_transferee != MemberId::NONE || self.is_returning()
+        self.raw.basic_status().lead_transferee != MemberId::NONE
     }
 
     /// Elects a new leader at once if the stopped member was the leader. If the leader runs and only this member
@@ -250,7 +250,7 @@ impl<R> RaftStage<R> {
         // While its disk is stalled, a member begins no campaign. A candidate waits for the sync of its vote.
         let gives_up = disk_stalled
             && (role == StateRole::Follower || self.stalled_ticks > self.params.election_ticks);
-        let steps_down = self.is_silent && role == StateRole::Leader;
+        let steps_down = role == StateRole::Leader && (self.is_silent || self.gives_up_priority());
         (self.raw).set_campaign_allowed(!gives_up && !steps_down && !self.is_replaced);
         self.early_votes.tick();
         if !disk_stalled || matches!(role, StateRole::Follower | StateRole::Leader) {

@@ -10,10 +10,10 @@ use ferrite_raft::StateRole;
 use ferrite_witness::stall_ticks;
 
 use super::RaftStage;
-use super::lag::Lag;
 use crate::config::LEADER_PRIORITY_DEFAULT;
 use crate::pacing::constants::{
-    CONGESTION_INTERVALS, TRANSFER_AFTER_TIMEOUTS, TRANSFER_BURST, TRANSFER_INTERVAL_TIMEOUTS,
+    CONGESTION_INTERVALS, PROBE_BYTES_MAX, TRANSFER_AFTER_TIMEOUTS, TRANSFER_BURST,
+    TRANSFER_INTERVAL_TIMEOUTS,
 };
 
 /// Encodes and decodes a priority, so that the default is an absent field.
@@ -44,6 +44,9 @@ impl Standing {
 
 /// A read with which a follower finds out whether it is current. Behind a congested link, the commit index in appends is as late as
 /// their entries.
+///
+/// After an election timeout, the reads are padded with as many bytes as the member would send as the leader. A link that carries a
+/// follower's traffic may be too slow for that.
 #[derive(Debug, Clone, Copy)]
 struct Probe {
     context: u64,
@@ -66,16 +69,14 @@ pub(super) struct Priorities {
     has_handed_over: bool,
     /// The last leader that this member has followed.
     followed: MemberId,
-    /// The term in which this member has last asked for the leadership.
-    asked_in: Option<Term>,
-    /// For a leader that has asked: for how long entries wait for a quorum of members with data.
-    copy_lag: Lag,
-    /// The ticks for which that leader goes on trying to give the leadership back.
-    returning_ticks: usize,
-    /// How often in a row it has had to.
-    congestions: usize,
+    /// Whether this member has ever asked for the leadership.
+    has_asked: bool,
     /// For a follower that wants to lead.
     probe: Option<Probe>,
+    /// The bytes of the entries that it has received since the last probe.
+    received_bytes: usize,
+    /// The padding of the probe that is about to be sent.
+    padding_bytes: usize,
     /// For a leader: its commit index at the beginning of this period, and that of the period before.
     committed: [LogIndex; 2],
     /// The tick until which this member states the priority 0, because it has given the leadership up.
@@ -91,8 +92,7 @@ impl<R> RaftStage<R> {
 
     /// Keeps the leadership from coming straight back to this member.
     pub(super) fn yield_leadership(&mut self) {
-        let until = self.priorities.now + self.steady_ticks();
-        self.priorities.yields_until = self.priorities.yields_until.max(until);
+        self.priorities.yields_until = self.priorities.now + self.steady_ticks();
         self.priorities.own.steady_ticks = 0;
     }
 
@@ -119,8 +119,7 @@ impl<R> RaftStage<R> {
 
     pub(super) fn set_transfer_debt(&mut self, ticks: usize) {
         // The number comes from the wall clock, which may have been set back.
-        let [.., longest] = CONGESTION_INTERVALS;
-        let ticks = ticks.min((TRANSFER_BURST - 1 + longest) * self.transfer_interval());
+        let ticks = ticks.min((TRANSFER_BURST + CONGESTION_INTERVALS) * self.transfer_interval());
         self.priorities
             .debts
             .insert(self.params.id, self.priorities.now + ticks);
@@ -137,6 +136,13 @@ impl<R> RaftStage<R> {
         let (state, heard_ticks) = (&mut self.priorities, self.params.election_ticks.div_ceil(2));
         match message.msg_type() {
             _ if message.term < self.raw.term() => {}
+            MessageType::MsgApp if state.probe.is_some() => {
+                state.received_bytes += message
+                    .entries
+                    .iter()
+                    .map(|it| it.data.len())
+                    .sum::<usize>()
+            }
             MessageType::MsgHeartbeat => {
                 (state.own.code, state.own.heard_ticks, state.best_code) =
                     (message.log_term.0, heard_ticks, message.index.0)
@@ -160,8 +166,11 @@ impl<R> RaftStage<R> {
     }
 
     /// Sees each message that the core emits.
-    pub(super) fn state_priority(&self, message: &mut Message) {
+    pub(super) fn state_priority(&mut self, message: &mut Message) {
         match message.msg_type() {
+            MessageType::MsgReadIndex if self.priorities.padding_bytes > 0 => {
+                message.context = vec![0; std::mem::take(&mut self.priorities.padding_bytes)].into()
+            }
             MessageType::MsgHeartbeat => {
                 message.log_term = Term(code(self.params.priority));
                 message.index = self
@@ -222,6 +231,9 @@ impl<R> RaftStage<R> {
         match self.params.priority {
             _ if self.is_only_successor() => 0,
             0 => self.params.election_ticks,
+            _ if self.transfer_debt() > TRANSFER_BURST * self.transfer_interval() => {
+                self.params.election_ticks
+            }
             own if own < code(self.priorities.best_code) => self.params.election_ticks / 2,
             _ => 0,
         }
@@ -236,11 +248,9 @@ impl<R> RaftStage<R> {
         }
         if self.raw.is_leader() {
             (state.own.steady_ticks, state.probe) = (0, None);
-            self.return_if_congested();
             return self.lead_by_priority();
         }
         (state.led_ticks, state.has_handed_over) = (0, false);
-        (state.copy_lag, state.returning_ticks) = Default::default();
         state.followers.clear();
         let (id, is_preferred) = (self.params.id, self.params.priority > code(state.own.code));
         match status.soft_state.leader {
@@ -258,17 +268,24 @@ impl<R> RaftStage<R> {
         let wants_to_lead = is_preferred
             && self.knows_leader()
             && self.raw.config().voters.contains(id)
-            && self.is_within_rate(id);
+            && (self.is_trying_link() || self.is_within_rate(id));
         let is_current = wants_to_lead && self.tick_probe(status.applied);
         self.priorities.probe.take_if(|_| !is_current);
         self.priorities.own.tick(is_current);
+        // Each attempt counts, also one that fails. The padding delays this member's messages, and a leader of etcd takes no writes
+        // during a transfer.
+        if self.priorities.own.steady_ticks == election_ticks {
+            self.count_transfer(id);
+        }
         if self.priorities.own.steady_ticks >= self.steady_ticks() {
             self.priorities.own.steady_ticks = 0;
-            // A leader of etcd takes no writes during a transfer, also during one that fails.
-            self.count_transfer(id);
-            self.priorities.asked_in = Some(self.raw.term());
+            self.priorities.has_asked = true;
             self.raw.transfer_leader(id);
         }
+    }
+
+    fn is_trying_link(&self) -> bool {
+        self.priorities.own.steady_ticks >= self.params.election_ticks
     }
 
     /// Keeps one probe under way. Returns false if this follower has not applied in time what the leader had committed.
@@ -280,6 +297,12 @@ impl<R> RaftStage<R> {
                 probe.ticks < limit
             }
             _ => {
+                let received = std::mem::take(&mut self.priorities.received_bytes);
+                if self.is_trying_link() {
+                    let members = self.raw.progress().count();
+                    let receivers = members.saturating_sub(1 + self.witnesses.ids.len());
+                    self.priorities.padding_bytes = (received * receivers).min(PROBE_BYTES_MAX);
+                }
                 self.priorities.probe = Some(Probe {
                     context: self.request_read_index(),
                     ticks: 0,
@@ -298,46 +321,21 @@ impl<R> RaftStage<R> {
         }
     }
 
-    /// Whether this leader is giving the leadership back, which may take several transfers.
-    pub(super) fn is_returning(&self) -> bool {
-        self.priorities.returning_ticks > 0 && self.raw.is_leader()
-    }
-
-    /// Gives back a leadership that this member has asked for, if all voters answer and its entries wait for an election timeout. A
-    /// link that carries a follower's traffic may be too slow for a leader, which sends each entry to every member.
-    fn return_if_congested(&mut self) {
-        let (raw, own, interval) = (&self.raw, self.params.id, self.transfer_interval());
-        let matched = |id| raw.progress().find(|it| it.0 == id).map(|it| it.1.matched);
-        let copied =
-            raw.reached_by_quorum(|id| matched(id).filter(|_| !self.witnesses.ids.contains(&id)));
-        let are_all_heard =
-            || (raw.config().voters.ids().iter()).all(|id| *id == own || self.is_heard(*id));
-        let has_asked = self.priorities.asked_in.map(|term| term + 1) == Some(raw.term());
-        // A member that returns has entries to catch up on, whatever the link of this leader.
-        let has_kept_up = self.priorities.copy_lag.ticks > 0 || self.successors().count() > 0;
-        let reached = match has_asked && are_all_heard() && has_kept_up {
-            true => copied,
-            false => raw.last_index(),
-        };
-        let state = &mut self.priorities;
-        state.copy_lag.tick(reached, raw.last_index());
-        if state.copy_lag.ticks >= self.params.election_ticks {
-            let pause = CONGESTION_INTERVALS[state.congestions] * interval;
-            state.congestions = (state.congestions + 1).min(CONGESTION_INTERVALS.len() - 1);
-            (state.asked_in, state.yields_until) = (None, state.now + pause);
-            state.returning_ticks = self.params.hold_ticks;
-            self.set_transfer_debt((TRANSFER_BURST - 1) * interval + pause);
-        } else if has_asked && state.led_ticks == interval {
-            state.congestions = 0;
+    /// Returns whether this leader must step down, because it leads by its priority and its link is too slow. The load may have grown
+    /// since its probes. A transfer would wait behind those entries.
+    ///
+    /// The sign is that all voters answer, and that a commit takes half of the request timeout although this member's disk works.
+    pub(super) fn gives_up_priority(&mut self) -> bool {
+        let is_heard = |id: &MemberId| *id == self.params.id || self.is_heard(*id);
+        let is_congested = self.priorities.has_asked
+            && self.commit_lag.ticks.min(self.led_ticks()) >= self.params.hold_ticks / 2
+            && self.write_ticks == 0
+            && self.raw.config().voters.ids().iter().all(is_heard);
+        if is_congested {
+            let pause = CONGESTION_INTERVALS * self.transfer_interval();
+            self.set_transfer_debt(pause + (TRANSFER_BURST - 1) * self.transfer_interval());
         }
-        // New writes are held back meanwhile, so the link drains.
-        if let Some(left) = self.priorities.returning_ticks.checked_sub(1) {
-            self.priorities.returning_ticks = left;
-            let is_between_attempts = self.raw.basic_status().lead_transferee == MemberId::NONE;
-            if let Some(to) = self.best_follower().filter(|_| is_between_attempts) {
-                self.raw.transfer_leader(to);
-            }
-        }
+        is_congested
     }
 
     fn lead_by_priority(&mut self) {
