@@ -446,3 +446,25 @@ fn a_follower_whose_write_outlasts_the_request_timeout_falls_silent_if_an_electi
         assert!(answers(false));
     }
 }
+
+#[test]
+fn a_follower_whose_last_write_has_outlasted_the_request_timeout_is_silent_during_the_next_stall() {
+    let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+    let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));
+    append.entries = vec![fixtures::entry(LogIndex(1), Term(1), "")];
+    let job = stage.step([Input::Peer(append)]).persist.remove(0);
+    let stalled = || Input::Tick { disk_stalled: true };
+    let heartbeat = || message(MessageType::MsgHeartbeat, MemberId(2), Term(1));
+    for _ in 0..73 {
+        stage.step([stalled(), heartbeat()]);
+    }
+    let written = Input::Persisted(Persisted {
+        hard_state: job.hard_state,
+        entries: job.entries,
+        snapshot: None,
+        responses: job.responses,
+    });
+    stage.step([written, tick()]);
+    let asks = message(MessageType::MsgPreVote, MemberId(3), Term(2));
+    assert!(stage.step([asks, stalled(), heartbeat()]).send.is_empty());
+}

@@ -1,5 +1,6 @@
 //! Renews leases. Followers hold no deadlines, and forward renewals to the leader.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -282,9 +283,13 @@ impl Node {
             lease_checkpoint: Some(LeaseCheckpointRequest { checkpoints }),
             ..InternalRaftRequest::default()
         };
-        let checkpointing = self.0.links.leases.checkpointing.lock().await;
-        let proposed = Instant::now();
-        drop(checkpointing);
+        // In a task of its own: a stream whose client does not read is not polled, and would keep the lock from the expiry.
+        let leases = Arc::clone(&self.0.links.leases);
+        let after_checkpoints = tokio::spawn(async move {
+            let _checkpointing = leases.checkpointing.lock().await;
+            Instant::now()
+        });
+        let proposed = after_checkpoints.await.map_err(|_| Error::Stopped)?;
         let applied = self.propose_in_term(term, request);
         match self.while_led_by(self.0.member_id, applied).await {
             None | Some(Err(Error::Dropped)) => return Err(Error::NotPrimary),

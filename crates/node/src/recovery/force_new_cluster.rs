@@ -31,7 +31,9 @@ pub(super) fn force_new_cluster(
             what,
         });
     }
-    let term = recovered.hard_state.term.max(Term(1));
+    // A torn write can keep entries without the term that came with them.
+    let last_term = recovered.entries.last().map_or(Term(1), |entry| entry.term);
+    let term = recovered.hard_state.term.max(last_term);
     let mut index = recovered.entries.last().map_or(commit, |entry| entry.index);
     let others: BTreeSet<MemberId> = newest
         .member_ids()

@@ -212,11 +212,13 @@ impl<R> RaftStage<R> {
     /// help if that quorum needs two members that hear the leader, or one of etcd.
     ///
     /// A leader is in the way if its commits take the request timeout and it does not hear a voter. A follower cannot tell whether
-    /// the others commit. It is in the way if its write has taken that long and another member asks for votes.
+    /// the others commit. It is in the way if its log takes that long and another member asks for votes.
     fn is_in_the_way(&self) -> bool {
         let limit = self.params.hold_ticks;
         if !self.raw.is_leader() {
-            return self.is_election_wanted && self.write_ticks >= limit;
+            // A write may have no entry, and an entry may wait for two writes.
+            let waited = self.write_ticks.max(self.disk_lag.recent_ticks());
+            return self.is_election_wanted && waited >= limit;
         }
         let is_unheard = |id: &MemberId| *id != self.params.id && !self.is_heard(*id);
         self.commit_lag.recent_ticks().min(self.led_ticks()) >= limit
@@ -224,6 +226,8 @@ impl<R> RaftStage<R> {
     }
 
     pub(super) fn tick_leadership(&mut self, disk_stalled: bool) {
+        let stored = ferrite_raft::Storage::last_index(self.raw.storage());
+        self.disk_lag.tick(stored, self.raw.last_index());
         self.write_ticks = match disk_stalled {
             true => self.params.election_ticks.max(self.write_ticks + 1),
             false => 0,
@@ -250,7 +254,7 @@ impl<R> RaftStage<R> {
         // While its disk is stalled, a member begins no campaign. A candidate waits for the sync of its vote.
         let gives_up = disk_stalled
             && (role == StateRole::Follower || self.stalled_ticks > self.params.election_ticks);
-        let steps_down = role == StateRole::Leader && (self.is_silent || self.gives_up_priority());
+        let steps_down = self.is_silent && role == StateRole::Leader;
         (self.raw).set_campaign_allowed(!gives_up && !steps_down && !self.is_replaced);
         self.early_votes.tick();
         if !disk_stalled || matches!(role, StateRole::Follower | StateRole::Leader) {

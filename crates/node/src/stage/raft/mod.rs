@@ -313,6 +313,8 @@ pub struct RaftStage<R> {
     is_silent: bool,
     /// The ticks for which the current write to the log has lasted, once it counts as stalled.
     write_ticks: usize,
+    /// For how long entries wait for this member's log.
+    disk_lag: Lag,
     /// For how long entries wait for their commit.
     commit_lag: Lag,
     /// For a leader: for how long entries wait for a quorum without it.
@@ -361,6 +363,7 @@ impl<R> RaftStage<R> {
             is_election_wanted: false,
             is_silent: false,
             write_ticks: 0,
+            disk_lag: Lag::default(),
             commit_lag: Lag::default(),
             followers_lag: Lag::default(),
             stalled_ticks: 0,

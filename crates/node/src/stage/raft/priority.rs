@@ -12,7 +12,7 @@ use ferrite_witness::stall_ticks;
 use super::RaftStage;
 use crate::config::LEADER_PRIORITY_DEFAULT;
 use crate::pacing::constants::{
-    CONGESTION_INTERVALS, PROBE_BYTES_MAX, TRANSFER_AFTER_TIMEOUTS, TRANSFER_BURST,
+    PROBE_BYTES_FIRST, PROBE_BYTES_MAX, TRANSFER_AFTER_TIMEOUTS, TRANSFER_BURST,
     TRANSFER_INTERVAL_TIMEOUTS,
 };
 
@@ -53,6 +53,10 @@ struct Probe {
     ticks: usize,
     /// The leader's commit index, once it has answered.
     committed: Option<LogIndex>,
+    /// The padding that it may have.
+    bytes_max: usize,
+    /// Whether a leader would have sent more.
+    is_short: bool,
 }
 
 /// What one member knows about priorities.
@@ -69,8 +73,6 @@ pub(super) struct Priorities {
     has_handed_over: bool,
     /// The last leader that this member has followed.
     followed: MemberId,
-    /// Whether this member has ever asked for the leadership.
-    has_asked: bool,
     /// For a follower that wants to lead.
     probe: Option<Probe>,
     /// The bytes of the entries that it has received since the last probe.
@@ -119,7 +121,7 @@ impl<R> RaftStage<R> {
 
     pub(super) fn set_transfer_debt(&mut self, ticks: usize) {
         // The number comes from the wall clock, which may have been set back.
-        let ticks = ticks.min((TRANSFER_BURST + CONGESTION_INTERVALS) * self.transfer_interval());
+        let ticks = ticks.min(TRANSFER_BURST * self.transfer_interval());
         self.priorities
             .debts
             .insert(self.params.id, self.priorities.now + ticks);
@@ -231,9 +233,6 @@ impl<R> RaftStage<R> {
         match self.params.priority {
             _ if self.is_only_successor() => 0,
             0 => self.params.election_ticks,
-            _ if self.transfer_debt() > TRANSFER_BURST * self.transfer_interval() => {
-                self.params.election_ticks
-            }
             own if own < code(self.priorities.best_code) => self.params.election_ticks / 2,
             _ => 0,
         }
@@ -279,7 +278,6 @@ impl<R> RaftStage<R> {
         }
         if self.priorities.own.steady_ticks >= self.steady_ticks() {
             self.priorities.own.steady_ticks = 0;
-            self.priorities.has_asked = true;
             self.raw.transfer_leader(id);
         }
     }
@@ -290,27 +288,29 @@ impl<R> RaftStage<R> {
 
     /// Keeps one probe under way. Returns false if this follower has not applied in time what the leader had committed.
     fn tick_probe(&mut self, applied: LogIndex) -> bool {
-        let limit = 2 * stall_ticks(self.params.election_ticks);
-        match &mut self.priorities.probe {
+        let quick_ticks = stall_ticks(self.params.election_ticks);
+        let bytes_max = match &mut self.priorities.probe {
             Some(probe) if probe.committed.is_none_or(|index| applied < index) => {
                 probe.ticks += 1;
-                probe.ticks < limit
+                return probe.ticks < quick_ticks * if probe.is_short { 1 } else { 2 };
             }
-            _ => {
-                let received = std::mem::take(&mut self.priorities.received_bytes);
-                if self.is_trying_link() {
-                    let members = self.raw.progress().count();
-                    let receivers = members.saturating_sub(1 + self.witnesses.ids.len());
-                    self.priorities.padding_bytes = (received * receivers).min(PROBE_BYTES_MAX);
-                }
-                self.priorities.probe = Some(Probe {
-                    context: self.request_read_index(),
-                    ticks: 0,
-                    committed: None,
-                });
-                true
-            }
-        }
+            Some(probe) if probe.is_short => (2 * probe.bytes_max).min(PROBE_BYTES_MAX),
+            Some(probe) => probe.bytes_max,
+            None => PROBE_BYTES_FIRST,
+        };
+        let members = self.raw.progress().count();
+        let receivers = members.saturating_sub(1 + self.witnesses.ids.len());
+        let received = std::mem::take(&mut self.priorities.received_bytes);
+        let bytes = usize::from(self.is_trying_link()) * received * receivers;
+        self.priorities.padding_bytes = bytes.min(bytes_max);
+        self.priorities.probe = Some(Probe {
+            context: self.request_read_index(),
+            ticks: 0,
+            committed: None,
+            bytes_max,
+            is_short: bytes > bytes_max,
+        });
+        true
     }
 
     /// Sees each response to a read of this run.
@@ -319,23 +319,6 @@ impl<R> RaftStage<R> {
         if let Some(probe) = probe.filter(|probe| probe.context <= context) {
             probe.committed.get_or_insert(index);
         }
-    }
-
-    /// Returns whether this leader must step down, because it leads by its priority and its link is too slow. The load may have grown
-    /// since its probes. A transfer would wait behind those entries.
-    ///
-    /// The sign is that all voters answer, and that a commit takes half of the request timeout although this member's disk works.
-    pub(super) fn gives_up_priority(&mut self) -> bool {
-        let is_heard = |id: &MemberId| *id == self.params.id || self.is_heard(*id);
-        let is_congested = self.priorities.has_asked
-            && self.commit_lag.ticks.min(self.led_ticks()) >= self.params.hold_ticks / 2
-            && self.write_ticks == 0
-            && self.raw.config().voters.ids().iter().all(is_heard);
-        if is_congested {
-            let pause = CONGESTION_INTERVALS * self.transfer_interval();
-            self.set_transfer_debt(pause + (TRANSFER_BURST - 1) * self.transfer_interval());
-        }
-        is_congested
     }
 
     fn lead_by_priority(&mut self) {

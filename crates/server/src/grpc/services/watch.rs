@@ -142,11 +142,7 @@ impl WatchService {
                 request = incoming.message(), if half_open => match request {
                     Ok(Some(request)) => {
                         let span = spans.start(&request);
-                        if matches!(request.request_union, Some(RequestUnion::CreateRequest(_))) {
-                            // A timeout ends the stream, and the client resumes it. A refused watcher would end for good.
-                            self.member.refresh_rights().await?;
-                        }
-                        let response = self.request(&stream, call, &mut long_keys, request).await;
+                        let response = self.request(&stream, call, &mut long_keys, request).await?;
                         record.count(outcome(response.as_ref()));
                         if let Some(response) = response {
                             spans.record_response(span, &response);
@@ -194,21 +190,25 @@ impl WatchService {
         }
     }
 
-    /// Handles a client's request and returns the response, if there is one.
+    /// Handles a client's request and returns the response, if there is one. An error ends the stream.
     async fn request(
         &self,
         stream: &WatchStream,
         call: &Call,
         long_keys: &mut LongKeys,
         request: WatchRequest,
-    ) -> Option<WatchResponse> {
+    ) -> Result<Option<WatchResponse>, Status> {
         let caller = &call.caller;
-        match request.request_union {
+        Ok(match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => {
                 let (record, key, end) = (caller.record(), &request.key, &request.range_end);
                 record.set_keys(key, end);
                 record.audit(|entry| entry.access(Access::Range, key, end));
-                let permitted = self.authorize_watch(caller, &request).await;
+                // If the rights cannot be checked, the stream ends and the client resumes it. A refused watcher would end for good.
+                let permitted = match self.authorize_watch(caller, &request).await {
+                    Err(status) if status.code() == Code::Unavailable => return Err(status),
+                    permitted => permitted,
+                };
                 let reserved = permitted.and_then(|()| {
                     let reserved = LongKeys::reserve(&call.budget, key.len() + end.len());
                     reserved.map_err(|_| status::status(&ferrite_node::Error::TooManyRequests))
@@ -242,7 +242,7 @@ impl WatchService {
                 tracing::info!("invalid watch request type <nil> received in gRPC stream");
                 None
             }
-        }
+        })
     }
 
     /// Checks permission once: an existing watcher continues even if its user loses the permission.
@@ -255,6 +255,7 @@ impl WatchService {
         if request.start_revision < 0 {
             return Ok(());
         }
+        self.member.refresh_rights().await?;
         // An empty key means the smallest one. The range end is checked as it was sent.
         let key: &[u8] = match &request.key[..] {
             [] => &[0],

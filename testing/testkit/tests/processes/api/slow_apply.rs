@@ -503,3 +503,26 @@ async fn a_slow_follower_forwards_the_renewal_of_a_lease_that_it_has_not_applied
     put(&quick, "later", "v").await;
     assert_eq!(renew(&slow, 1).await.ok(), Some(TTL));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_cannot_check_a_new_token_does_not_deny_a_watcher() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().members(3).partitionable();
+    let cluster = builder
+        .election_ms(1_000)
+        .extra_args(&[CHEAP])
+        .start()
+        .await;
+    let leader = cluster.leader().await;
+    let (client, follower) = (cluster.client(leader), (leader + 1) % 3);
+    let links = links_of(&cluster, follower).await;
+    root_and_user(&cluster.client(follower)).await;
+    cluster.relays().cut(links);
+    let login = async || token(&client, "root", "rootpw").await.ok();
+    let root = eventually("a login", WAIT_TIMEOUT, login).await;
+    let create = tokio_stream::iter([requests::watch("k", 0)]);
+    let mut watches = with_token(&cluster, follower, &root).watch();
+    let response = async { watches.watch(create).await?.into_inner().message().await };
+    let ended = response.await.expect_err("the end of the stream");
+    assert_eq!(ended.code(), Code::Unavailable, "{ended:?}");
+}

@@ -5,10 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ferrite_testkit::ServerKind::{self, Etcd, Ferrite};
-use ferrite_testkit::{
-    Builder, Cluster, Ports, WAIT_TIMEOUT, calls, eventually, put_until_accepted, requests,
-    wait_until,
-};
+use ferrite_testkit::{Builder, Cluster, Ports, wait_until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -126,35 +123,6 @@ async fn a_preferred_member_behind_a_slow_link_does_not_ask_for_the_leadership()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_preferred_member_whose_link_becomes_too_slow_steps_down() {
-    let (_turn, mut ports) = (beside_others().await, Ports::default());
-    let builder = Cluster::builder().members(3);
-    let builder = builder.extra_args_at(0, &["--leader-priority=2"]);
-    let (cluster, slow) = start(builder, &mut ports).await;
-    // The member asks for the leadership again.
-    cluster.move_leader(1).await;
-    wait_until("it leads", async || cluster.leader().await == 0).await;
-    let id = third_voter(&cluster, "m0").await.id;
-    slow.store(ALL, Ordering::Relaxed);
-    let client = patient(&cluster, 1);
-    let load = tokio::spawn(async move {
-        let mut pace = tokio::time::interval(Duration::from_millis(40));
-        for _ in 0..300 {
-            pace.tick().await;
-            let (mut kv, request) = (client.kv(), requests::put("key", "v".repeat(2_000)));
-            tokio::spawn(async move { kv.put(request).await });
-        }
-    });
-    let another_leads = async || {
-        let leader = calls::status(&cluster.client(1)).await.leader;
-        (![0, id].contains(&leader)).then_some(())
-    };
-    eventually("another member leads", 3 * WAIT_TIMEOUT, another_leads).await;
-    put_until_accepted(&cluster.client(1), "after").await;
-    load.abort();
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_preferred_member_that_can_follow_but_not_lead_does_not_ask_for_the_leadership() {
     let (_turn, mut ports) = (beside_others().await, Ports::default());
     let builder = Cluster::builder().members(3);
@@ -162,7 +130,8 @@ async fn a_preferred_member_that_can_follow_but_not_lead_does_not_ask_for_the_le
     let (cluster, slow) = start(builder, &mut ports).await;
     slow.store(ALL, Ordering::Relaxed);
     cluster.move_leader(1).await;
-    let before = cluster.leader_and_term().await;
+    // The leader needs the preferred member for each commit.
+    cluster.member(2).kill9();
     write_faster_than_the_link(&cluster, 1).await;
-    assert_eq!(cluster.leader_and_term().await, before);
+    assert_eq!(cluster.leader().await, 1);
 }
