@@ -206,7 +206,10 @@ impl WatchService {
                 record.audit(|entry| entry.access(Access::Range, key, end));
                 // If the rights cannot be checked, the stream ends and the client resumes it. A refused watcher would end for good.
                 let permitted = match self.authorize_watch(caller, &request).await {
-                    Err(status) if status.code() == Code::Unavailable => return Err(status),
+                    Err(status) if status.code() == Code::Unavailable => {
+                        record.audit_result(Some(&status));
+                        return Err(status);
+                    }
                     permitted => permitted,
                 };
                 let reserved = permitted.and_then(|()| {
