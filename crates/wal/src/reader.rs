@@ -86,6 +86,7 @@ pub(crate) fn segments(fs: &dyn Fs, dir: &Path) -> Result<Vec<SegmentName>, Erro
 /// Calls `read` with the segments that a snapshot at this index needs: the last one that starts at or before it, and all later ones.
 ///
 /// The snapshot's record can be in an earlier segment: after a crash at the record of a leader's snapshot, the old log continues.
+/// The entries that follow the record can be there too.
 pub(crate) fn with_segments_from<T>(
     fs: &dyn Fs,
     dir: &Path,
@@ -99,8 +100,13 @@ pub(crate) fn with_segments_from<T>(
     };
     for first in (0..all.len()).rev().filter(|it| all[*it].index <= index) {
         match read(&all[first..]) {
-            Err(missing @ Error::SnapshotNotFound { .. }) => error = missing,
-            result => return result,
+            Ok(found) => return Ok(found),
+            // The first gap stays the reason, unless an earlier segment fills it.
+            Err(_) if matches!(error, Error::SliceOutOfRange { .. }) => {}
+            Err(missing @ (Error::SnapshotNotFound { .. } | Error::SliceOutOfRange { .. })) => {
+                error = missing;
+            }
+            Err(other) => return Err(other),
         }
     }
     Err(error)

@@ -290,7 +290,7 @@ impl Wal {
             options.segment_bytes,
         )?;
         let preallocator = Preallocator::start(&options, dir, region.clone(), end.offset)?;
-        let wal = Wal {
+        let mut wal = Wal {
             options,
             dir: dir.into(),
             metadata: end.metadata,
@@ -309,6 +309,10 @@ impl Wal {
             scratch: Vec::new(),
             failed: None,
         };
+        // A reader may begin at any segment, so one that has lost its first records needs them again.
+        if end.offset == 0 {
+            (wal.buffer, wal.crc) = wal.segment_header();
+        }
         Ok((wal, recovered))
     }
 
@@ -622,6 +626,19 @@ impl Wal {
         self.poison(cut)
     }
 
+    /// The records with which a segment begins, and the running checksum after them.
+    fn segment_header(&self) -> (Vec<u8>, u32) {
+        let mut bytes = Vec::new();
+        // The checksum record has no data, so the checksum continues unchanged.
+        let crc = record::append(&mut bytes, record::CRC, &[], self.crc);
+        let mut crc = record::append(&mut bytes, record::METADATA, &self.metadata, crc);
+        if self.hard_state != raftpb::HardState::default() {
+            let state = self.hard_state.encode_to_vec();
+            crc = record::append(&mut bytes, record::STATE, &state, crc);
+        }
+        (bytes, crc)
+    }
+
     fn try_cut(&mut self) -> Result<(), Error> {
         self.flush()?;
         // A closed segment has no zeros after its last record.
@@ -639,18 +656,7 @@ impl Wal {
         let tail = fs
             .open(&spare.path, OpenMode::Write)
             .map_err(io("open", &spare.path))?;
-        let mut bytes = Vec::new();
-        // The checksum record has no data, so the checksum continues unchanged.
-        let crc = record::append(&mut bytes, record::CRC, &[], self.crc);
-        let mut crc = record::append(&mut bytes, record::METADATA, &self.metadata, crc);
-        if self.hard_state != raftpb::HardState::default() {
-            crc = record::append(
-                &mut bytes,
-                record::STATE,
-                &self.hard_state.encode_to_vec(),
-                crc,
-            );
-        }
+        let (bytes, crc) = self.segment_header();
         let position = bytes.len() as u64;
         spare
             .region

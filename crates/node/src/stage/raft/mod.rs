@@ -913,17 +913,23 @@ mod tests {
 
     #[test]
     fn a_preferred_member_asks_later_after_many_transfers_in_earlier_runs() {
-        for (debt, expected) in [(0, 30), (1_200, 30), (1_300, 100), (usize::MAX, 600)] {
+        for (debt, expected) in [(0, 30), (1_200, 30), (1_300, 129), (usize::MAX, 629)] {
             let mut stage = member(MemberId(1));
             stage.params.priority = 2;
             stage.step([Input::TransferDebt(debt)]);
             let is_request = |it: &Message| it.msg_type() == MessageType::MsgTransferLeader;
             let asked = (1..1_000).find(|_| {
-                stage
-                    .step([from_leader(MemberId(3), Term(2)), TICK])
-                    .send
-                    .iter()
-                    .any(is_request)
+                let sent = stage.step([from_leader(MemberId(3), Term(2)), TICK]).send;
+                for read in sent.iter().filter(|it| !it.entries.is_empty()) {
+                    stage.step([Input::Peer(Message {
+                        msg_type: MessageType::MsgReadIndexResp as i32,
+                        from: read.to,
+                        to: read.from,
+                        term: Term(2),
+                        ..read.clone()
+                    })]);
+                }
+                sent.iter().any(is_request)
             });
             assert_eq!(asked, Some(expected));
         }
