@@ -356,9 +356,9 @@ impl Server {
         headers::check(&core.config, headers, core.handler.admits_movers())
             .map_err(|e| refusal(StatusCode::PRECONDITION_FAILED, &e.to_string()))?;
         if let Some(reason) = core.handler.refusal() {
-        return Err(refusal(StatusCode::PRECONDITION_FAILED, reason));
-    }
-    let from = parse_hex(headers::text(headers, SERVER_FROM)).unwrap_or_default();
+            return Err(refusal(StatusCode::PRECONDITION_FAILED, reason));
+        }
+        let from = parse_hex(headers::text(headers, SERVER_FROM)).unwrap_or_default();
         let introduction = headers::text(headers, headers::INTRODUCTION);
         if !core.handler.admits(from, introduction) {
             return Err(refusal(StatusCode::PRECONDITION_FAILED, "history mismatch"));
