@@ -369,7 +369,7 @@ fn a_held_change_is_not_proposed_after_another_change() {
         let removal = removal_of(MemberId(3));
         Input::ProposeConfChange(ConfChange { id, ..removal })
     });
-    assert_eq!(stage.step([first, second]).dropped, [2]);
+    assert!(stage.step([first, second]).dropped.is_empty());
     let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));
     append.entries.push(Entry {
         index: LogIndex(1),
@@ -377,7 +377,7 @@ fn a_held_change_is_not_proposed_after_another_change() {
         entry_type: EntryType::EntryConfChange as i32,
         data: removal_of(MemberId(2)).encode_to_vec().into(),
     });
-    assert_eq!(stage.step([Input::Peer(append), tick()]).dropped, [1]);
+    assert_eq!(stage.step([Input::Peer(append), tick()]).dropped, [1, 2]);
 
     // The other change is in the log before this one is checked.
     stage.step([Input::Stopped(MemberId(2))]);

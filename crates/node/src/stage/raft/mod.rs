@@ -289,9 +289,9 @@ pub struct RaftStage<R> {
     leadership: Leadership,
     last_leader: MemberId,
     held: VecDeque<Held>,
-    /// A membership change that waits for a leader, and the applied index of the membership against which it was checked. It has no
-    /// time limit, and stays until its caller is dropped.
-    held_change: Option<(ConfChange, LogIndex)>,
+    /// The membership changes that wait for a leader, each with the applied index of the membership against which it was checked.
+    /// They have no time limit: each stays until its caller is dropped.
+    held_changes: Vec<(ConfChange, LogIndex)>,
     held_forwarded: Vec<Message>,
     /// The cost of `held_forwarded`, in bytes.
     held_forwarded_cost: u64,
@@ -349,7 +349,7 @@ impl<R> RaftStage<R> {
             leadership: Leadership::default(),
             last_leader: MemberId::NONE,
             held: VecDeque::new(),
-            held_change: None,
+            held_changes: Vec::new(),
             held_forwarded: Vec::new(),
             held_forwarded_cost: 0,
             proposals: Vec::new(),
@@ -503,7 +503,7 @@ impl<R> RaftStage<R> {
             } => self.propose_in_term(term, proposal, &leases, effects),
             Input::ProposeConfChange(change) => {
                 self.flush_proposals(effects);
-                if self.knows_leader() && self.held_change.is_none() {
+                if self.knows_leader() && self.held_changes.is_empty() {
                     self.propose_change(&change, effects);
                 } else {
                     self.hold_change(change, effects);

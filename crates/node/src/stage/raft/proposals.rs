@@ -12,6 +12,8 @@ use crate::pacing::fair_queue::cost;
 
 /// Most proposals held back while there is no leader. Beyond this the oldest is dropped, and its client times out.
 const HELD_PROPOSALS_MAX: usize = 5_000;
+/// Most membership changes held back while there is no leader. Further ones are refused.
+const HELD_CHANGES_MAX: usize = 64;
 /// Highest cost of the forwarded proposals held back during a transfer of leadership: the windows of four followers.
 /// If the transfer fails, the clients of further ones time out.
 const HELD_FORWARDED_BYTES_MAX: u64 = 4 * WINDOW_BYTES;
@@ -34,8 +36,7 @@ impl<R> RaftStage<R> {
         inputs: impl IntoIterator<Item = Input<R>>,
         is_waiting: impl Fn(u64) -> bool,
     ) -> Effects<R> {
-        self.held_change
-            .take_if(|(change, _)| !is_waiting(change.id));
+        (self.held_changes).retain(|(change, _)| is_waiting(change.id));
         let mut has_ticked = false;
         let inputs = inputs
             .into_iter()
@@ -117,13 +118,28 @@ impl<R> RaftStage<R> {
         }
     }
 
-    /// Keeps one membership change for the next leader. Two would have been checked against the same membership, and together they
-    /// could cost the quorum.
+    /// Keeps a membership change for the next leader.
     pub(super) fn hold_change(&mut self, change: ConfChange, effects: &mut Effects<R>) {
-        match self.held_change {
-            Some(_) => effects.dropped.push(change.id),
-            None => self.held_change = Some((change, self.raw.basic_status().applied)),
+        match self.held_changes.len() < HELD_CHANGES_MAX {
+            true => (self.held_changes).push((change, self.raw.basic_status().applied)),
+            false => effects.dropped.push(change.id),
         }
+    }
+
+    /// Proposes the first held change, unless the log has a change that its check has not seen. The others are dropped for the same
+    /// reason: two changes that were checked against one membership could cost the quorum.
+    fn release_changes(&mut self, effects: &mut Effects<R>) {
+        let mut held = std::mem::take(&mut self.held_changes).into_iter();
+        let Some((first, checked_at)) = held.next() else {
+            return;
+        };
+        // The entries among the earlier inputs of this batch count too.
+        self.settle(effects);
+        match self.changes.last.max(self.raw.config_index()) <= checked_at {
+            true => self.propose_change(&first, effects),
+            false => effects.dropped.push(first.id),
+        }
+        effects.dropped.extend(held.map(|(change, _)| change.id));
     }
 
     pub(super) fn propose_change_at(
@@ -194,16 +210,8 @@ impl<R> RaftStage<R> {
         while self.held.front().is_some_and(|held| held.ticks > hold) {
             self.held.pop_front();
         }
-        if self.knows_leader()
-            && let Some((change, checked_at)) = self.held_change.take()
-        {
-            // The entries among the earlier inputs of this batch count too.
-            self.settle(effects);
-            // The check has not seen a later change in the log, and the two together could cost the quorum.
-            match self.changes.last.max(self.raw.config_index()) <= checked_at {
-                true => self.propose_change(&change, effects),
-                false => effects.dropped.push(change.id),
-            }
+        if self.knows_leader() {
+            self.release_changes(effects);
         }
     }
 }
