@@ -132,7 +132,7 @@ pub fn receiving(source: &str) -> Wait {
 pub fn installing(index: LogIndex) -> Wait {
     wait(
         format_args!("a fetched one is installed once this member has the log up to entry {index}"),
-        "If the cluster has a leader, nothing has to be done. Otherwise start the other members. If they are damaged too, \
+        "If a member with a sound database leads, nothing has to be done. Otherwise start the other members. If they are damaged too, \
         restore a backup or a snapshot",
     )
 }

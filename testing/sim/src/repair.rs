@@ -297,7 +297,8 @@ impl World {
         }
     }
 
-    /// Whether damage has left no sound quorum, and each member that it still affects says that it cannot be repaired.
+    /// Whether damage has left no sound quorum, and each member that it still affects says that it cannot be repaired. A damaged leader
+    /// sends no snapshot, so a member may also wait for the log that a fetched database needs. Both waits advise a restore.
     pub(crate) fn is_beyond_repair(&self) -> bool {
         let is_affected = |member_index: &usize| {
             let member = &self.members[*member_index];
@@ -313,9 +314,10 @@ impl World {
             .filter_map(|(id, _)| self.index_of(*id))
             .filter(is_affected)
             .collect();
+        let has_no_source = |it: &usize| self.waits_for(*it, "no other member can repair it");
         2 * affected.len() >= voters.count()
-            && affected
-                .iter()
-                .all(|member_index| self.waits_for(*member_index, "no other member can repair it"))
+            && affected.iter().any(has_no_source)
+            && (affected.iter())
+                .all(|it| has_no_source(it) || self.waits_for(*it, "has the log up to"))
     }
 }
