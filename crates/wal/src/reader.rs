@@ -101,6 +101,7 @@ pub(crate) fn with_segments_from<T>(
     for first in (0..all.len()).rev().filter(|it| all[*it].index <= index) {
         match read(&all[first..]) {
             Ok(found) => return Ok(found),
+            Err(torn) if torn.is_repairable() => return Err(torn),
             // The first gap stays the reason, unless an earlier segment fills it.
             Err(_) if matches!(error, Error::SliceOutOfRange { .. }) => {}
             Err(missing @ (Error::SnapshotNotFound { .. } | Error::SliceOutOfRange { .. })) => {

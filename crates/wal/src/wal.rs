@@ -261,6 +261,15 @@ impl Wal {
         let (recovered, end) = reader::read_all(&mut log, dir, from, false)?;
 
         let tail_path = dir.join(&last.name);
+        // A segment gets its name after its first records are synced, so no crash leaves it empty.
+        if end.offset == 0 {
+            return Err(Error::Malformed {
+                file: tail_path,
+                offset: 0,
+                what: "segment",
+                detail: "it has no records".into(),
+            });
+        }
         // The log is readable, but appending here would put parts of two records into one sector.
         if end.offset % 8 != 0 {
             return Err(Error::Malformed {
@@ -290,7 +299,7 @@ impl Wal {
             options.segment_bytes,
         )?;
         let preallocator = Preallocator::start(&options, dir, region.clone(), end.offset)?;
-        let mut wal = Wal {
+        let wal = Wal {
             options,
             dir: dir.into(),
             metadata: end.metadata,
@@ -309,10 +318,6 @@ impl Wal {
             scratch: Vec::new(),
             failed: None,
         };
-        // A reader may begin at any segment, so one that has lost its first records needs them again.
-        if end.offset == 0 {
-            (wal.buffer, wal.crc) = wal.segment_header();
-        }
         Ok((wal, recovered))
     }
 
