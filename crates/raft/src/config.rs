@@ -62,7 +62,7 @@ pub struct Config {
     /// The leader answers a follower's read without heartbeats if the two are a quorum. The follower accepts the response
     /// only if its term is not higher, which proves as much as its response to a heartbeat.
     pub requester_confirms_reads: bool,
-    /// A candidate whose election times out still counts the votes for its term during the next pre-vote. Otherwise nobody is elected
+    /// A candidate whose election times out still counts the votes for its term during the next pre-vote. Otherwise no member wins
     /// while a voter that is needed takes longer than the election timeout to store its vote.
     pub counts_late_votes: bool,
     /// A leader does not check conf changes against its current configuration when they are proposed.
