@@ -52,14 +52,16 @@ async fn every_period(kind: ServerKind) {
         (compacted(&client).await > first).then_some(newest)
     })
     .await;
+    // The line follows the compaction, so the last one may still be that of an earlier compaction.
     let line = eventually("the compaction is logged", WAIT_TIMEOUT, async || {
-        lines(&cluster, 0, "completed auto periodic compaction").pop()
+        let last = lines(&cluster, 0, "completed auto periodic compaction").pop();
+        last.filter(|line| line["revision"].as_i64() > Some(first))
     })
     .await;
     assert_eq!(line["compact-period"], "2s", "{kind:?}");
     assert!(line["took"].is_string(), "{line}");
     let revision = line["revision"].as_i64().expect("a revision");
-    assert!(revision > first && revision <= newest, "{line}");
+    assert!(revision <= newest, "{line}");
     assert!(!lines(&cluster, 0, "starting auto periodic compaction").is_empty());
     // Without new revisions there is nothing to compact.
     wait_until("the last of them goes", async || {
