@@ -11,10 +11,10 @@ use http::StatusCode;
 use tokio::sync::oneshot;
 
 use super::Node;
-use super::renewals::{BATCH_PATH, Renewal};
+use super::renewals::{BATCH_PATH, PROMPT_QUERY, Renewal};
 use crate::error::Error;
 
-/// Most requests in flight. Renewals that arrive meanwhile share the next one.
+/// Most requests of one lane in flight. Renewals that arrive meanwhile share the next one.
 const SENDERS_MAX: usize = 4;
 /// A request takes no further renewals once it has this many. The leader answers them within milliseconds.
 const BATCH_RENEWALS: usize = 4_096;
@@ -22,13 +22,28 @@ const BATCH_RENEWALS: usize = 4_096;
 /// follower asks again.
 const UNDECIDED: i64 = -1;
 
-/// The renewals that wait for a request.
+/// Renewals that must wait for the leader's apply stage have requests of their own, so that they delay no others.
+#[derive(Debug, Clone, Copy)]
+enum Lane {
+    /// The leader answers only what needs no waiting.
+    Prompt,
+    /// The leader waits for its apply stage.
+    Patient,
+}
+
+/// The batches of a follower.
 #[derive(Default)]
 pub(super) struct RenewalBatches {
-    waiting: VecDeque<Waiting>,
-    senders: usize,
+    lanes: [Queue; 2],
     /// The term whose leader does not know the path of batches. Another program can lead only in another term.
     refused_in_term: Option<Term>,
+}
+
+/// The renewals that wait for a request of one lane.
+#[derive(Default)]
+struct Queue {
+    waiting: VecDeque<Waiting>,
+    senders: usize,
 }
 
 struct Waiting {
@@ -37,7 +52,7 @@ struct Waiting {
     ttls: oneshot::Sender<Vec<i64>>,
 }
 
-impl RenewalBatches {
+impl Queue {
     /// Takes the renewals for the next request. Without any, the sender that asks must end.
     fn next_batch(&mut self) -> Vec<Waiting> {
         let (mut batch, mut renewals) = (Vec::new(), 0);
@@ -69,12 +84,20 @@ impl Node {
         self.0.renewal_batches.lock().refused_in_term != Some(self.status().term())
     }
 
-    /// Asks the leader once for the open renewals, together with those of other clients.
+    /// Asks the leader for the open renewals, together with those of other clients. Asks once more for those that it must wait for.
     pub(super) async fn renew_in_batch(&self, renewals: &mut [Renewal]) {
+        for lane in [Lane::Prompt, Lane::Patient] {
+            if renewals.iter().any(Renewal::is_open) && self.leader_takes_batches() {
+                self.renew_in_lane(lane, renewals).await;
+            }
+        }
+    }
+
+    async fn renew_in_lane(&self, lane: Lane, renewals: &mut [Renewal]) {
         let open = renewals.iter().filter(|renewal| renewal.is_open());
         let ids = open.map(|renewal| renewal.id).collect();
         let (ttls, answer) = oneshot::channel();
-        self.add_to_batch(Waiting { ids, ttls });
+        self.add_to_batch(lane, Waiting { ids, ttls });
         let ttls = answer.await.unwrap_or_default();
         let open = renewals.iter_mut().filter(|renewal| renewal.is_open());
         for (renewal, ttl) in open.zip(ttls) {
@@ -82,26 +105,26 @@ impl Node {
         }
     }
 
-    fn add_to_batch(&self, waiting: Waiting) {
-        let mut batches = self.0.renewal_batches.lock();
-        if batches.waiting.len() == batches.waiting.capacity() {
-            batches.waiting.retain(|other| !other.ttls.is_closed());
+    fn add_to_batch(&self, lane: Lane, waiting: Waiting) {
+        let queue = &mut self.0.renewal_batches.lock().lanes[lane as usize];
+        if queue.waiting.len() == queue.waiting.capacity() {
+            queue.waiting.retain(|other| !other.ttls.is_closed());
         }
-        batches.waiting.push_back(waiting);
-        if batches.senders < SENDERS_MAX {
-            batches.senders += 1;
-            tokio::spawn(self.clone().send_batches());
+        queue.waiting.push_back(waiting);
+        if queue.senders < SENDERS_MAX {
+            queue.senders += 1;
+            tokio::spawn(self.clone().send_batches(lane));
         }
     }
 
-    async fn send_batches(self) {
+    async fn send_batches(self, lane: Lane) {
         loop {
-            let batch = self.0.renewal_batches.lock().next_batch();
+            let batch = self.0.renewal_batches.lock().lanes[lane as usize].next_batch();
             if batch.is_empty() {
                 return;
             }
             let ids = encode(batch.iter().flat_map(|waiting| &waiting.ids).copied());
-            let Some(ttls) = self.send_batch(ids).await else {
+            let Some(ttls) = self.send_batch(lane, ids).await else {
                 continue;
             };
             let mut ttls = ttls.into_iter();
@@ -112,13 +135,17 @@ impl Node {
         }
     }
 
-    async fn send_batch(&self, ids: Bytes) -> Option<Vec<i64>> {
+    async fn send_batch(&self, lane: Lane, ids: Bytes) -> Option<Vec<i64>> {
         let (term, leader) = (self.status().term(), self.status().leader());
         if leader == MemberId::NONE || leader == self.0.member_id {
             return None;
         }
         let length = ids.len();
-        let request = self.forward(leader, Purpose::Renewal, BATCH_PATH, ids);
+        let target = match lane {
+            Lane::Prompt => &format!("{BATCH_PATH}?{PROMPT_QUERY}"),
+            Lane::Patient => BATCH_PATH,
+        };
+        let request = self.forward(leader, Purpose::Renewal, target, ids);
         let reply = self.while_led_by(leader, request).await??;
         if reply.status == StatusCode::OK && reply.body.len() == length {
             return decode(&reply.body);
@@ -130,18 +157,23 @@ impl Node {
         None
     }
 
-    /// Answers a batch of another member, which considers this member the leader. Returns `None` for a malformed one.
+    /// Answers a batch of another member, which considers this member the leader. Returns `None` for a malformed one. Unless
+    /// it `may_wait` for the apply stage, this member leaves such renewals undecided.
     ///
     /// # Errors
     /// As for [`Node::renew_lease_for_peer`].
-    pub async fn renew_batch_for_peer(&self, body: &[u8]) -> Result<Option<Bytes>, Error> {
+    pub async fn renew_batch_for_peer(
+        &self,
+        body: &[u8],
+        may_wait: bool,
+    ) -> Result<Option<Bytes>, Error> {
         let Some(ids) = decode(body) else {
             return Ok(None);
         };
         let mut renewals: Vec<_> = ids.into_iter().map(Renewal::new).collect();
         self.prepare_for_peer().await?;
         // The other leases of the batch must not wait for the revocation of an expired one, nor fail with an unknown one.
-        match self.renew_unexpired(&mut renewals).await {
+        match self.renew_unexpired(&mut renewals, may_wait).await {
             Ok(_) | Err(Error::AppliedIndexTimeout) => {}
             Err(error) => return Err(error),
         }

@@ -29,6 +29,8 @@ use crate::state::leases::RenewalOutcome;
 pub const RENEW_PATH: &str = "/leases";
 /// HTTP path to which a batch of renewals is forwarded. etcd and Ferrite 0.2.0 do not know it.
 pub const BATCH_PATH: &str = "/ferrite/leases";
+/// The query of a batch for which the leader must not wait for its apply stage. Ferrite 0.3.0 ignores it.
+pub const PROMPT_QUERY: &str = "wait=false";
 /// Most renewals in one call of [`Node::renew_leases`].
 pub const RENEWALS_MAX: usize = 256;
 /// Most requests that one such call has in flight to a leader that takes no batches. Other calls get their turns between them.
@@ -186,7 +188,7 @@ impl Node {
     /// Answers the open renewals on this member. If a lease has expired, waits until it is revoked or extended.
     async fn renew_locally(&self, renewals: &mut [Renewal]) -> Result<(), Error> {
         loop {
-            let expired = match self.renew_unexpired(renewals).await {
+            let expired = match self.renew_unexpired(renewals, true).await {
                 // An early failure would end the stream, and with it the renewals of other leases.
                 Err(Error::AppliedIndexTimeout)
                     if self.config().maintenance.fast_lease_keep_alive =>
@@ -210,9 +212,10 @@ impl Node {
     pub(super) async fn renew_unexpired(
         &self,
         renewals: &mut [Renewal],
+        may_wait: bool,
     ) -> Result<Vec<oneshot::Receiver<()>>, Error> {
         let mut waits = self.try_renewals(renewals, false).await?;
-        if waits.needs_read {
+        if waits.needs_read && may_wait {
             // Boxed, so that the futures of all other renewals stay small.
             Box::pin(self.read_as_leader(self.read_leases())).await?;
             waits = Box::pin(self.try_renewals(renewals, true)).await?;

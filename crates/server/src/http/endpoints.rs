@@ -13,7 +13,7 @@ use ferrite_node::background::corruption::HASH_PATH;
 use ferrite_node::background::versions::DOWNGRADE_PATH;
 use ferrite_node::config::ETCD_VERSION;
 use ferrite_node::handle::leases::INTERNAL_PATH;
-use ferrite_node::handle::renewals::{BATCH_PATH, RENEW_PATH};
+use ferrite_node::handle::renewals::{BATCH_PATH, PROMPT_QUERY, RENEW_PATH};
 use ferrite_node::{Error, Node, failpoint_in_call, hex};
 use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::{
@@ -525,7 +525,7 @@ pub async fn serve_peer(node: &Node, request: Request<Incoming>) -> Response<Byt
         },
         RENEW_PATH | BATCH_PATH | INTERNAL_PATH => {
             return if parts.method == Method::POST {
-                lease(node, parts.uri.path(), body).await
+                lease(node, &parts.uri, body).await
             } else {
                 text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n")
             };
@@ -607,7 +607,8 @@ async fn promote(node: &Node, method: &Method, id: &str) -> Response<Bytes> {
 }
 
 /// Renews or describes leases for a member that considers this one the leader.
-async fn lease(node: &Node, path: &str, body: Incoming) -> Response<Bytes> {
+async fn lease(node: &Node, target: &http::Uri, body: Incoming) -> Response<Bytes> {
+    let path = target.path();
     let limited =
         tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, PEER_BODY_MAX).collect()).await;
     let body = match limited {
@@ -618,7 +619,8 @@ async fn lease(node: &Node, path: &str, body: Incoming) -> Response<Bytes> {
         Ok(Err(_)) | Err(_) => return text(StatusCode::BAD_REQUEST, "error reading body\n"),
     };
     if path == BATCH_PATH {
-        return match node.renew_batch_for_peer(&body).await {
+        let may_wait = target.query() != Some(PROMPT_QUERY);
+        return match node.renew_batch_for_peer(&body, may_wait).await {
             Ok(Some(ttls)) => answer(StatusCode::OK, "application/octet-stream", ttls),
             Ok(None) => text(StatusCode::BAD_REQUEST, "error unmarshalling request\n"),
             Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),

@@ -493,6 +493,27 @@ async fn a_slow_leader_renews_leases_during_a_change_of_roles_and_saves_what_is_
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs failpoints"]
+async fn renewals_that_wait_for_a_slow_leader_delay_no_others() {
+    let _turn = beside_others().await;
+    let (cluster, leader, follower) = three_members().await;
+    let quick = cluster.client(follower);
+    calls::grant(&cluster.client(leader), 1, TTL).await;
+    before_entries(&cluster, leader, r#"1*sleep("10m")"#).await;
+    let mut waiting = tokio::task::JoinSet::new();
+    for id in 2..10 {
+        calls::grant(&quick, id, TTL).await;
+        let client = quick.clone();
+        waiting.spawn(async move { renew(&client, id).await });
+    }
+    // The others fail after the request timeout. Behind them, each of these would take a second.
+    for _ in 0..30 {
+        assert_eq!(renewed_ttl(&quick, 1).await, TTL);
+    }
+    assert!(waiting.try_join_next().is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
 async fn a_slow_follower_forwards_the_renewal_of_a_lease_that_it_has_not_applied() {
     let _turn = beside_others().await;
     let (cluster, leader, follower) = three_members().await;
