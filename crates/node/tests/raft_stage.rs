@@ -71,9 +71,7 @@ fn settle(stage: &mut Stage, input: Input<()>) -> Effects<()> {
 }
 
 fn tick() -> Input<()> {
-    Input::Tick {
-        disk_stalled: false,
-    }
+    Input::Tick
 }
 
 fn propose(term: Term, id: u64) -> Input<()> {
@@ -310,42 +308,6 @@ fn an_entry_is_applied_only_when_the_term_of_its_commit_is_stored() {
 }
 
 #[test]
-fn a_leader_with_a_stalled_disk_hands_over_only_to_a_quorum_that_is_ahead_and_later_to_a_slow_one()
-{
-    let acknowledges = |from, index| {
-        let mut synced = fixtures::message(
-            MessageType::MsgAppResp,
-            MemberId(from),
-            MemberId(1),
-            Term(2),
-        );
-        synced.index = index;
-        Input::Peer(synced)
-    };
-    for (followers, sync_ticks, stall_ticks, hands_over) in [
-        (2..4, 5, 30, true),
-        (2..3, 5, 60, false),
-        (2..4, 15, 60, false),
-        (2..4, 15, 100, true),
-    ] {
-        let mut stage = transferring();
-        fail_transfer(&mut stage, tick());
-        let last = stage.core().last_index();
-        stage.step([acknowledges(2, last), acknowledges(3, last), tick()]);
-        stage.step([forward(numbered(1))]);
-        let has_transferred = (1..stall_ticks).any(|ticks| {
-            let synced = if ticks > sync_ticks { last + 1 } else { last };
-            stage.step(followers.clone().map(|from| acknowledges(from, synced)));
-            let disk_stalled = ticks >= 10;
-            stage.step([Input::Tick { disk_stalled }]);
-            stage.core().basic_status().lead_transferee != MemberId::NONE
-        });
-        assert_eq!(has_transferred, hands_over, "{followers:?}, {sync_ticks}");
-        assert!(stage.leadership().is_leader);
-    }
-}
-
-#[test]
 fn a_held_change_is_dropped_when_its_caller_has_left() {
     for is_waiting in [true, false] {
         let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
@@ -408,63 +370,142 @@ fn a_late_vote_elects_a_candidate_but_not_a_former_leader() {
     }
 }
 
-#[test]
-fn a_follower_replaces_a_leader_that_commits_nothing_only_with_the_pre_votes_of_a_quorum() {
-    for (commit, grants, term) in [(0, true, 2), (0, false, 1), (1, true, 1)] {
-        let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
-        let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));
-        append.entries = vec![fixtures::entry(LogIndex(1), Term(1), "")];
-        append.commit = LogIndex(commit);
-        settle(&mut stage, Input::Peer(append));
-        for _ in 0..15 {
-            let heartbeat = message(MessageType::MsgHeartbeat, MemberId(2), Term(1));
-            settle(&mut stage, heartbeat);
-            settle(&mut stage, tick());
-            assert_eq!(stage.leadership().leader, MemberId(2));
+/// A follower that the leader does not hear.
+const AWAY: Option<u64> = None;
+
+/// A leader of this many voters, whose followers have its whole log.
+struct Led {
+    stage: Stage,
+    /// The write that hangs, if any.
+    unfinished: Vec<ferrite_node::stage::raft::PersistJob>,
+}
+
+/// What a leader has done about its disks, and after how many ticks.
+#[derive(Debug, PartialEq, Eq)]
+enum Reaction {
+    Stays,
+    TransfersTo(u64, u64),
+    StepsDown(u64),
+}
+
+impl Led {
+    fn new(voters: u64) -> Led {
+        let mut stage = stage((1..=voters).map(MemberId).collect());
+        settle(&mut stage, Input::AdvanceTicks(20));
+        for kind in [MessageType::MsgPreVoteResp, MessageType::MsgVoteResp] {
+            for from in 2..=voters {
+                settle(&mut stage, message(kind, MemberId(from), Term(1)));
+            }
         }
-        if grants {
-            let pre_vote = message(MessageType::MsgPreVoteResp, MemberId(3), Term(2));
-            settle(&mut stage, pre_vote);
+        for from in (2..=voters).map(MemberId) {
+            let mut stored = fixtures::message(MessageType::MsgAppResp, from, MemberId(1), Term(1));
+            stored.index = stage.core().last_index();
+            settle(&mut stage, Input::Peer(stored));
         }
-        assert_eq!(stage.leadership().term, Term(term));
+        assert!(stage.leadership().is_leader);
+        let unfinished = Vec::new();
+        Led { stage, unfinished }
+    }
+
+    fn hang(&mut self) {
+        self.unfinished = self.stage.step([propose(Term(1), 1)]).persist;
+    }
+
+    /// Runs for this many ticks. `stated` gives the write ticks of each follower at a tick.
+    fn run(&mut self, ticks: u64, stated: impl Fn(u64) -> Vec<Option<u64>>) -> Reaction {
+        for now in 0..ticks {
+            for (from, write_ticks) in (2..).map(MemberId).zip(stated(now)) {
+                let kind = MessageType::MsgHeartbeatResp;
+                let mut response = fixtures::message(kind, from, MemberId(1), Term(1));
+                response.index = LogIndex(write_ticks.unwrap_or(0));
+                self.stage.step(write_ticks.map(|_| Input::Peer(response)));
+            }
+            match self.unfinished.is_empty() {
+                true => drop(settle(&mut self.stage, tick())),
+                false => drop(self.stage.step([tick()])),
+            }
+            match self.stage.core().basic_status().lead_transferee {
+                _ if !self.stage.leadership().is_leader => return Reaction::StepsDown(now),
+                MemberId::NONE => {}
+                to => return Reaction::TransfersTo(to.0, now),
+            }
+        }
+        Reaction::Stays
+    }
+
+    fn after_quick_start(voters: u64) -> Led {
+        let mut led = Led::new(voters);
+        let quick = |_| vec![Some(0); voters as usize - 1];
+        assert_eq!(led.run(3, quick), Reaction::Stays);
+        led
     }
 }
 
-/// The write may have no entry, as that of a new term.
 #[test]
-fn a_follower_whose_write_outlasts_the_request_timeout_falls_silent_if_an_election_is_wanted() {
-    for is_wanted in [false, true] {
-        let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
-        let mut answers = |disk_stalled| {
-            let heartbeat = message(MessageType::MsgHeartbeat, MemberId(2), Term(1));
-            let asks = is_wanted.then(|| message(MessageType::MsgPreVote, MemberId(3), Term(2)));
-            let inputs = [Input::Tick { disk_stalled }, heartbeat].into_iter();
-            !stage.step(inputs.chain(asks)).send.is_empty()
-        };
-        assert!((0..60).all(|_| answers(true)));
-        assert_eq!(answers(true), !is_wanted);
-        assert!(answers(false));
+fn a_leader_whose_disk_hangs_hands_over_when_that_gains_an_election_timeout() {
+    for (followers, expected) in [
+        (vec![Some(0), Some(0)], Reaction::TransfersTo(3, 10)),
+        (vec![Some(5), Some(23)], Reaction::TransfersTo(3, 33)),
+        (vec![Some(0), AWAY], Reaction::TransfersTo(2, 20)),
+        (vec![Some(0)], Reaction::Stays),
+        (vec![], Reaction::Stays),
+    ] {
+        let mut led = Led::after_quick_start(followers.len() as u64 + 1);
+        led.hang();
+        assert_eq!(led.run(200, |_| followers.clone()), expected);
     }
 }
 
 #[test]
-fn a_follower_whose_last_write_has_outlasted_the_request_timeout_is_silent_during_the_next_stall() {
-    let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
-    let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));
-    append.entries = vec![fixtures::entry(LogIndex(1), Term(1), "")];
-    let job = stage.step([Input::Peer(append)]).persist.remove(0);
-    let stalled = || Input::Tick { disk_stalled: true };
-    let heartbeat = || message(MessageType::MsgHeartbeat, MemberId(2), Term(1));
-    for _ in 0..73 {
-        stage.step([stalled(), heartbeat()]);
+fn a_leader_stays_while_all_disks_hang_and_for_a_moment_after_the_others_have_returned() {
+    for away in 0..=2 {
+        let mut led = Led::after_quick_start(5);
+        led.hang();
+        let hanging = |now| (0..4).map(|it| (it >= away).then_some(now)).collect();
+        assert_eq!(led.run(200, hanging), Reaction::Stays);
+        let quick = |_| (0..4).map(|it| (it >= away).then_some(0)).collect();
+        assert_eq!(led.run(200, quick), Reaction::TransfersTo(5, 9));
     }
-    let written = Input::Persisted(Persisted {
-        hard_state: job.hard_state,
-        entries: job.entries,
-        snapshot: None,
-        responses: job.responses,
-    });
-    stage.step([written, tick()]);
-    let asks = message(MessageType::MsgPreVote, MemberId(3), Term(2));
-    assert!(stage.step([asks, stalled(), heartbeat()]).send.is_empty());
+}
+
+#[test]
+fn a_leader_that_needs_a_slow_follower_hands_over_only_if_another_quorum_may_exist() {
+    for (followers, expected) in [
+        (vec![Some(60), AWAY], Reaction::Stays),
+        (vec![Some(60), Some(60)], Reaction::Stays),
+        (vec![Some(60), Some(60), AWAY, AWAY], Reaction::Stays),
+        (vec![Some(0), Some(19), AWAY, AWAY], Reaction::Stays),
+        (vec![Some(0), Some(60), AWAY], Reaction::TransfersTo(2, 12)),
+        (
+            vec![Some(60), Some(0), AWAY, AWAY],
+            Reaction::TransfersTo(3, 12),
+        ),
+    ] {
+        let mut led = Led::after_quick_start(followers.len() as u64 + 1);
+        assert_eq!(led.run(900, |_| followers.clone()), expected);
+    }
+}
+
+#[test]
+fn a_leader_that_was_elected_with_a_slow_disk_tries_another_quorum_only_after_a_minute() {
+    let followers = |_| vec![Some(0), Some(30), AWAY, AWAY];
+    let reaction = Led::new(5).run(900, followers);
+    assert_eq!(reaction, Reaction::TransfersTo(2, 608));
+}
+
+/// The write has no entry: it is that of a new term.
+#[test]
+fn a_stalled_follower_is_silent_only_towards_etcd_and_only_among_more_than_three() {
+    for (voters, does_leader_compare, answers) in [(3, false, 30), (4, true, 30), (4, false, 10)] {
+        let mut stage = stage((1..=voters).map(MemberId).collect());
+        let mut heartbeat =
+            fixtures::message(MessageType::MsgHeartbeat, MemberId(2), MemberId(1), Term(1));
+        heartbeat.reject = does_leader_compare;
+        stage.step([Input::Peer(heartbeat.clone())]);
+        let stated: Vec<u64> = (0..30)
+            .flat_map(|_| stage.step([tick(), Input::Peer(heartbeat.clone())]).send)
+            .map(|response| response.index.0)
+            .collect();
+        assert_eq!(stated, Vec::from_iter(0..answers));
+    }
 }

@@ -62,11 +62,6 @@ impl<S: Storage> RawNode<S> {
         let _ = self.raft.step(new_message(MessageType::MsgHup, NONE));
     }
 
-    /// Lets a follower start an election if the voters that hear no leader are a quorum with it. Otherwise nothing changes.
-    pub fn poll_voters(&mut self) {
-        self.raft.poll_voters();
-    }
-
     /// Proposes data for a log entry.
     ///
     /// # Errors

@@ -19,8 +19,10 @@ mod log;
 mod record;
 mod timing;
 pub mod wire;
+mod write_timer;
 
 pub use follower::{Applied, Fault, Witness};
 pub use gate::{Gate, Indexes};
 pub use record::{Record, Write};
 pub use timing::stall_ticks;
+pub use write_timer::{SMALL_CLUSTER, WriteTimer};

@@ -144,8 +144,7 @@ impl SingleMember {
     /// Advances the time by one tick.
     pub fn tick(&mut self) {
         self.now += TICK;
-        let disk_stalled = false;
-        self.raft_in.push_back(raft::Input::Tick { disk_stalled });
+        self.raft_in.push_back(raft::Input::Tick);
     }
 
     /// Proposes a request and performs all work that follows. Returns the response if there is one yet: a physical

@@ -186,7 +186,6 @@ pub struct Running {
     /// When it started.
     pub log_since: u64,
     /// Decides whether that write has stalled.
-    pub stall_detector: raft::StallDetector,
     /// The database commit in progress.
     pub commit: Unfinished<commit::Effects>,
     /// The next timeout of the apply stage, if it is scheduled.
@@ -391,7 +390,6 @@ impl Member {
             batch_effects: Vec::new(),
             log: Unfinished::Idle,
             log_since: 0,
-            stall_detector: raft::StallDetector::new(ELECTION_TICKS),
             commit: Unfinished::Idle,
             turn_at: None,
             applied: AppliedIndex::new(applied),

@@ -359,15 +359,9 @@ impl World {
         if !self.is_current_run(member_index, life) {
             return;
         }
-        let running = self.members[member_index].running.as_mut();
-        let disk_stalled = running.is_some_and(|running| {
-            let is_writing = !matches!(running.log, member::Unfinished::Idle);
-            let write = is_writing.then_some(running.log_since);
-            running.stall_detector.tick(write)
-        });
         // A thread that is held misses its ticks.
         if !self.aim.is_held(member_index, life, Stage::Raft) {
-            self.push_raft(member_index, Input::Tick { disk_stalled });
+            self.push_raft(member_index, Input::Tick);
         }
         let length = self.rng.range(TICK_US * 97 / 100, TICK_US * 103 / 100);
         let length = self.members[member_index].clock.world(length);

@@ -398,12 +398,7 @@ impl Sites {
     fn ticks(&mut self, count: u64) -> Outcome {
         for _ in 0..count {
             for at in 0..WITNESS {
-                self.push(
-                    at,
-                    Input::Tick {
-                        disk_stalled: false,
-                    },
-                );
+                self.push(at, Input::Tick);
                 let key = self.machines[at]
                     .serves
                     .then(|| format!("{}-{at}", self.round));
@@ -477,6 +472,7 @@ impl Sites {
         let mut messages = witness.core.take_messages();
         if !self.machines[WITNESS].is_disk_stalled {
             let (write, responses) = witness.core.take_write();
+            witness.core.note_written();
             if write.is_some_and(|it| {
                 witness_file::write(&member.faulty_disk, &member.config, &it).is_err()
             }) {

@@ -130,9 +130,7 @@ impl Group {
         for member_index in
             (0..MEMBERS).filter(|member_index| self.members[*member_index].running.is_some())
         {
-            self.inputs[member_index].push(Input::Tick {
-                disk_stalled: false,
-            });
+            self.inputs[member_index].push(Input::Tick);
         }
         self.settle();
     }

@@ -93,9 +93,7 @@ impl Two {
     fn tick(&mut self) {
         self.now += Duration::from_millis(100);
         for member_index in 0..2 {
-            self.inputs[member_index].push(Input::Tick {
-                disk_stalled: false,
-            });
+            self.inputs[member_index].push(Input::Tick);
         }
         self.settle();
     }

@@ -23,7 +23,7 @@ use crate::recovery::assemble::READ_RETRY_MS;
 use crate::recovery::log_fault;
 use crate::stage::apply::Input as ApplyInput;
 use crate::stage::log::Input as LogInput;
-use crate::stage::raft::{Effects, Input, RaftStage, ReadFailure, StallDetector};
+use crate::stage::raft::{Effects, Input, RaftStage, ReadFailure};
 use crate::state::ReadWaiter;
 use crate::state::status::{Leadership, RaftStatus};
 
@@ -35,7 +35,6 @@ pub struct RaftThread {
     transport: Transport,
     /// Length of a tick.
     tick: Duration,
-    stall_detector: StallDetector,
     /// A linearizable read fails if no quorum confirms it within this time.
     read_timeout: Duration,
     /// Checks whether heartbeats are sent on time.
@@ -66,20 +65,21 @@ impl Worker for RaftThread {
         // Handle messages before the tick: after a pause, they may make an election unnecessary.
         // Missed ticks count as one.
         if now >= self.next_tick {
-            inputs.push_back(self.begin_tick(now));
+            inputs.extend(self.begin_tick(now));
         }
         if inputs.is_empty() {
             return;
         }
         let counts = inputs
             .iter()
-            .any(|input| matches!(input, Input::Tick { .. } | Input::ConfChange(..)));
+            .any(|input| matches!(input, Input::Tick | Input::ConfChange(..)));
         let before = self.stage.leadership();
         let is_waiting = |id| self.links.waiters.is_waiting(id);
         let effects = self.stage.step_for_clients(inputs.drain(..), is_waiting);
         let log_bytes = self.stage.core().storage().bytes();
         (self.links.memory.log).set(usize::try_from(log_bytes).unwrap_or(usize::MAX));
         self.note_election(before, &effects);
+        self.note_stall(now);
         self.note_snapshots(&effects.send);
         self.note_leadership(before, now);
         self.record_metrics(before, &effects, now);
@@ -129,7 +129,6 @@ impl RaftThread {
             stage,
             transport,
             tick: config.tick,
-            stall_detector: StallDetector::new(config.election_ticks),
             read_timeout: config.request_timeout(),
             heartbeats: HeartbeatMonitor::new(config.tick),
             marker,
@@ -141,9 +140,18 @@ impl RaftThread {
         }
     }
 
-    /// Returns the input for a tick, and schedules the next one.
-    fn begin_tick(&mut self, now: Instant) -> Input<ReadWaiter> {
-        let stalled = self.stall_detector.tick(self.links.sync_timer.began());
+    /// Returns the inputs for a tick, and schedules the next one.
+    fn begin_tick(&mut self, now: Instant) -> [Input<ReadWaiter>; 2] {
+        self.next_tick = (self.next_tick + self.tick).max(now + self.tick / 2);
+        let core = self.stage.core();
+        let is_connected = |id| id == core.id() || self.transport.active_since(id).is_some();
+        let has_quorum = core.reached_by_quorum(|id| is_connected(id).then_some(1u64)) > 0;
+        [Input::QuorumConnected(has_quorum), Input::Tick]
+    }
+
+    /// Logs the beginning of a stall.
+    fn note_stall(&mut self, now: Instant) {
+        let stalled = self.stage.is_disk_stalled();
         if stalled && !self.stalled_before {
             tracing::warn!(
                 age = ?self.links.sync_timer.age(now),
@@ -151,10 +159,6 @@ impl RaftThread {
             );
         }
         self.stalled_before = stalled;
-        self.next_tick = (self.next_tick + self.tick).max(now + self.tick / 2);
-        Input::Tick {
-            disk_stalled: stalled,
-        }
     }
 
     /// Passes the last commit index to the log, and tells all callers that no response will come.

@@ -47,7 +47,7 @@ impl SyncTimer {
     }
 
     /// When the write or sync in progress began, in microseconds since the origin.
-    pub fn began(&self) -> Option<u64> {
+    fn began(&self) -> Option<u64> {
         Some(self.since.load(Ordering::Acquire)).filter(|since| *since > 0)
     }
 

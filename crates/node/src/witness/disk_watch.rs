@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use crate::config::Config;
-use crate::stage::raft::StallDetector;
 
 /// The reason with which a witness refuses the other members while its disk hangs. Members of Ferrite recognise it.
 pub const STALLED_DISK: &str = "the disk of the witness does not answer";
@@ -20,11 +19,9 @@ pub(super) enum DiskState {
 
 #[derive(Debug)]
 pub(super) struct DiskWatch {
-    /// The number of writes that have ended.
-    ended: u64,
     began: Option<Instant>,
-    stall: StallDetector,
-    hang: StallDetector,
+    stall_ticks: usize,
+    hang_ticks: usize,
     pub(super) state: DiskState,
 }
 
@@ -32,10 +29,9 @@ impl DiskWatch {
     pub(super) fn new(config: &Config) -> DiskWatch {
         let hang_ticks = config.request_timeout().div_duration_f64(config.tick);
         DiskWatch {
-            ended: 0,
             began: None,
-            stall: StallDetector::new(config.election_ticks),
-            hang: StallDetector::new(hang_ticks as usize),
+            stall_ticks: config.election_ticks,
+            hang_ticks: hang_ticks as usize,
             state: DiskState::Answers,
         }
     }
@@ -47,7 +43,7 @@ impl DiskWatch {
     /// Returns the duration of the write.
     pub(super) fn end_write(&mut self) -> Duration {
         let took = self.busy_time();
-        (self.ended, self.began) = (self.ended + 1, None);
+        self.began = None;
         took
     }
 
@@ -56,13 +52,12 @@ impl DiskWatch {
         self.began.map_or(Duration::ZERO, |began| began.elapsed())
     }
 
-    /// Counts a tick, and returns the state before it and after it.
-    pub(super) fn tick(&mut self) -> (DiskState, DiskState) {
-        let write = self.began.map(|_| self.ended);
-        let state = match (self.stall.tick(write), self.hang.tick(write)) {
-            (_, true) => DiskState::Hung,
-            (true, false) => DiskState::Stalled,
-            (false, false) => DiskState::Answers,
+    /// Takes the ticks for which the write in progress has lasted. Returns the state before and the state after.
+    pub(super) fn tick(&mut self, write_ticks: usize) -> (DiskState, DiskState) {
+        let state = match write_ticks {
+            _ if write_ticks >= self.hang_ticks => DiskState::Hung,
+            _ if write_ticks >= self.stall_ticks => DiskState::Stalled,
+            _ => DiskState::Answers,
         };
         let before = std::mem::replace(&mut self.state, state);
         match state {

@@ -211,10 +211,11 @@ impl WitnessNode {
                     Some(Input::Stop) => break,
                 },
                 _ = ticks.tick() => {
-                    self.watch_disk();
                     self.tick(&mut reported);
+                    self.watch_disk();
                 }
                 Some(written) = write.join_next() => {
+                    self.stage.lock().core.note_written();
                     let took = self.shared.disk_watch.lock().end_write();
                     self.config().metrics.wal_fsync.observe(took);
                     let written: std::io::Result<Vec<Message>> = written.unwrap_or_else(|stopping| Err(stopping.into()));
@@ -277,10 +278,10 @@ impl WitnessNode {
             })
     }
 
-    /// A witness whose disk hangs closes its connections. Members of every kind then show it as away, and it keeps no leader in office
-    /// that cannot commit.
+    /// A witness whose disk hangs closes its connections. Members of every kind then show it as away.
     fn watch_disk(&self) {
-        let states = self.shared.disk_watch.lock().tick();
+        let write_ticks = self.stage.lock().core.write_ticks();
+        let states = self.shared.disk_watch.lock().tick(write_ticks);
         match states {
             (_, DiskState::Hung) => {
                 for id in self.transport.peer_ids() {

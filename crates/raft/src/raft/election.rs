@@ -83,35 +83,12 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Asks for pre-votes, and goes on following the leader. Only voters without a leader answer.
-    pub(crate) fn poll_voters(&mut self) {
-        if self.state == StateRole::Follower && self.promotable() {
-            self.trk.reset_votes();
-            self.polled_at = Some(self.log.committed);
-            self.request_votes(Campaign::PreElection);
-        }
-    }
-
-    /// Handles a follower's pre-vote. A quorum starts an election, unless the leader has committed something meanwhile.
-    pub(super) fn handle_poll_response(&mut self, m: &Message) {
-        if self.polled_at == Some(self.log.committed) && !m.reject && m.term == self.term + 1 {
-            self.trk.record_vote(m.from, true);
-            if self.trk.vote_result() == VoteResult::Won {
-                self.hup(Campaign::Election);
-            }
-        }
-    }
-
     fn campaign(&mut self, campaign: Campaign) {
+        use MessageType::*;
         match campaign {
             Campaign::PreElection => self.become_pre_candidate(),
             Campaign::Election | Campaign::Transfer => self.become_candidate(),
         }
-        self.request_votes(campaign);
-    }
-
-    fn request_votes(&mut self, campaign: Campaign) {
-        use MessageType::*;
         let (request, response, term) = match campaign {
             Campaign::PreElection => (MsgPreVote, MsgPreVoteResp, self.term + 1),
             Campaign::Election | Campaign::Transfer => (MsgVote, MsgVoteResp, self.term),

@@ -35,7 +35,6 @@ impl<S: Storage> Raft<S> {
             MsgForgetLeader if self.cfg.read_only != ReadOnlyOption::LeaseBased => self.lead = NONE,
             // Skip the pre-vote: the leader itself has requested this election and waits for it.
             MsgTimeoutNow => self.hup(Campaign::Transfer),
-            MsgPreVoteResp => self.handle_poll_response(&m),
             MsgReadIndexResp => match m.entries.as_mut_slice() {
                 [entry] => self.read_states.push(ReadState {
                     index: m.index,

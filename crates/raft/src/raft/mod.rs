@@ -60,8 +60,6 @@ pub(crate) struct Raft<S> {
     /// Chosen at each change of role from `[election_tick, 2 * election_tick)`.
     randomized_election_timeout: usize,
     campaign_allowed: bool,
-    /// The commit index at which this follower has asked for pre-votes without giving up its leader.
-    polled_at: Option<LogIndex>,
     /// Ticks that a follower waits in addition.
     pub(crate) campaign_delay: usize,
     /// Members that get no entry after `append_limit`.
@@ -122,7 +120,6 @@ impl<S: Storage> Raft<S> {
             heartbeat_elapsed: 0,
             randomized_election_timeout: 0,
             campaign_allowed: true,
-            polled_at: None,
             campaign_delay: 0,
             limited: Default::default(),
             append_limit: LogIndex::ZERO,
@@ -359,7 +356,7 @@ impl<S: Storage> Raft<S> {
         self.randomized_election_timeout = self.cfg.election_tick + spread;
         self.lead_transferee = NONE;
         self.trk.reset_votes();
-        (self.trk.undecided, self.polled_at) = (None, None);
+        self.trk.undecided = None;
         let last = self.log.last_index();
         for (&id, pr) in &mut self.trk.progress {
             pr.restart(if id == self.id { last } else { LogIndex::ZERO }, last + 1);

@@ -118,12 +118,7 @@ fn stage() -> RaftStage<()> {
 fn raft(queue: &Queue<Input<()>>, wal: &Queue<LogInput>, waiters: &Waiters<()>) {
     let mut stage = stage();
     let mut batch = VecDeque::new();
-    let mut inputs: Vec<Input<()>> = vec![
-        Input::AdvanceTicks(30),
-        Input::Tick {
-            disk_stalled: false,
-        },
-    ];
+    let mut inputs: Vec<Input<()>> = vec![Input::AdvanceTicks(30), Input::Tick];
     loop {
         let effects = stage.step(inputs.drain(..));
         wal.push_all(effects.persist.into_iter().map(LogInput::Persist));

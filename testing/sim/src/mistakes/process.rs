@@ -95,12 +95,7 @@ impl Site {
 
     /// What a running member does in one tick.
     pub(super) fn run_tasks(&mut self, at: usize) -> Outcome {
-        self.push(
-            at,
-            Input::Tick {
-                disk_stalled: false,
-            },
-        );
+        self.push(at, Input::Tick);
         self.check_leader(at)?;
         if !self.rng.per_mille(300) {
             return Ok(());

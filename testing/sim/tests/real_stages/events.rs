@@ -34,9 +34,7 @@ pub enum Event {
     Remove(usize),
 }
 
-const TICK: Item = Item::Raft(Input::Tick {
-    disk_stalled: false,
-});
+const TICK: Item = Item::Raft(Input::Tick);
 
 impl Cluster {
     pub fn is_possible(&self, state: &State, event: Event, at: usize) -> bool {

@@ -46,10 +46,6 @@ impl LoggedChanges {
         self.unstored.retain(|index| *index > commit);
     }
 
-    pub(super) fn has_unstored_up_to(&self, index: LogIndex) -> bool {
-        self.unstored.first().is_some_and(|first| *first <= index)
-    }
-
     /// Whether a commit index that grows from `before` to `after` covers another change.
     pub(super) fn needs_sync(&self, before: LogIndex, after: LogIndex) -> bool {
         (self.unstored.iter()).any(|index| before < *index && *index <= after)

@@ -1,10 +1,9 @@
 //! Elections and transfers of the leadership that this member begins, and the state that it publishes about them.
 
-use ferrite_injected_bugs::{injected_bug, rare_branch};
+use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId};
 use ferrite_raft::StateRole;
-use ferrite_raft::tracker::ProgressState;
 
 use super::RaftStage;
 use super::succession::Succession;
@@ -88,25 +87,6 @@ impl<R> RaftStage<R> {
         }
     }
 
-    /// Of the other voters with data, the current one with the highest priority, and then the longest log.
-    pub(super) fn best_follower(&self) -> Option<MemberId> {
-        let status = self.raw.status();
-        status
-            .progress
-            .iter()
-            .filter(|(id, progress)| {
-                **id != self.params.id && !progress.is_learner && !self.witnesses.ids.contains(id)
-            })
-            .max_by_key(|(id, progress)| {
-                (
-                    self.successors().find(|it| it.1 == **id).map(|it| it.0),
-                    progress.matched,
-                    std::cmp::Reverse(**id),
-                )
-            })
-            .map(|(id, _)| *id)
-    }
-
     /// Transfers the leadership to the next voter by ID that follows the log, so that damaged members do not pass it back and forth.
     /// Without one, this member leads on: it may be the only one whose log can win an election.
     pub(super) fn hand_over(&mut self) {
@@ -168,101 +148,17 @@ impl<R> RaftStage<R> {
         }
     }
 
-    /// Counts a tick, and returns whether this leader's log has held back for too long what a quorum without it has synced. That is an
-    /// election timeout if their disks are quick. Otherwise an election would cost more than it gains, and it is the request timeout.
-    fn is_overtaken(&mut self) -> bool {
-        let (raw, own) = (&self.raw, self.params.id);
-        let progress = |id| raw.progress().find(|it| it.0 == id).map(|it| it.1);
-        let matched = |id| progress(id).map(|it| it.matched);
-        // A witness gets only what the leader has synced, and a snapshot may wait for the same disk. Both receivers would vote.
-        let only_votes = |id| {
-            self.witnesses.ids.contains(&id)
-                || progress(id).is_some_and(|it| it.state == ProgressState::Snapshot)
-        };
-        let synced = raw.reached_by_quorum(|id| match only_votes(id) {
-            true => self.is_heard(id).then_some(raw.last_index()),
-            false => matched(id).filter(|_| id != own),
-        });
-        let own_synced = matched(own).unwrap_or(LogIndex::MAX);
-        let holds_back =
-            raw.is_leader() && (own_synced < synced || self.changes.has_unstored_up_to(synced));
-        let earlier = self.held_back.filter(|(index, _)| *index == own_synced);
-        let ticks = earlier.map_or(1, |(_, ticks)| ticks + 1);
-        self.held_back = holds_back.then_some((own_synced, ticks));
-        self.followers_lag.tick(synced, raw.last_index());
-        let limit = match self.followers_lag.recent_ticks() < self.params.election_ticks {
-            true => self.params.election_ticks,
-            false => self.params.hold_ticks,
-        };
-        holds_back && ticks >= limit
-    }
-
-    /// Counts a tick. A follower whose entries are not committed for an election timeout asks whether another quorum can do better.
-    /// A member with a stalled disk exchanges heartbeats, so it may keep a leader in office that some voters cannot reach.
-    fn tick_commit_lag(&mut self) {
-        let status = self.raw.basic_status();
-        (self.commit_lag).tick(status.hard_state.commit, status.last_index);
-        let ticks = self.commit_lag.ticks;
-        if ticks > 0 && ticks.is_multiple_of(self.params.election_ticks) && self.knows_leader() {
-            self.raw.poll_voters();
-        }
-    }
-
-    /// Whether the heartbeats of this member, whose disk is stalled, may keep a better quorum from electing a leader. A poll does not
-    /// help if that quorum needs two members that hear the leader, or one of etcd.
-    ///
-    /// A leader is in the way if its commits take the request timeout and it does not hear a voter. A follower cannot tell whether
-    /// the others commit. It is in the way if its log takes that long and another member asks for votes.
-    fn is_in_the_way(&self) -> bool {
-        let limit = self.params.hold_ticks;
-        if !self.raw.is_leader() {
-            // A write may have no entry, and an entry may wait for two writes.
-            let waited = self.write_ticks.max(self.disk_lag.recent_ticks());
-            return self.is_election_wanted && waited >= limit;
-        }
-        let is_unheard = |id: &MemberId| *id != self.params.id && !self.is_heard(*id);
-        self.commit_lag.recent_ticks().min(self.led_ticks()) >= limit
-            && self.raw.config().voters.ids().iter().any(is_unheard)
-    }
-
-    pub(super) fn tick_leadership(&mut self, disk_stalled: bool) {
-        let stored = ferrite_raft::Storage::last_index(self.raw.storage());
-        self.disk_lag.tick(stored, self.raw.last_index());
-        self.write_ticks = match disk_stalled {
-            true => self.params.election_ticks.max(self.write_ticks + 1),
-            false => 0,
-        };
-        self.is_election_wanted &= disk_stalled;
-        // Such a leader steps down. A follower falls silent, as one of etcd is during every write.
-        self.is_silent = disk_stalled && self.is_in_the_way();
-        let role = self.raw.basic_status().soft_state.state;
-        let is_overtaken = self.is_overtaken();
-        if disk_stalled {
-            self.yield_leadership();
-        }
-        // An overtaken leader transfers its leadership, and steps down if that takes longer than an election timeout.
-        self.stalled_ticks = match disk_stalled && (is_overtaken || self.stalled_ticks > 0) {
-            true => self.stalled_ticks + 1,
-            false => 0,
-        };
-        if self.stalled_ticks == 1
-            && let Some(to) = self.best_follower()
-        {
-            rare_branch!("a leader with a stalled disk transfers");
-            self.raw.transfer_leader(to);
-        }
-        // While its disk is stalled, a member begins no campaign. A candidate waits for the sync of its vote.
-        let gives_up = disk_stalled
-            && (role == StateRole::Follower || self.stalled_ticks > self.params.election_ticks);
-        let steps_down = self.is_silent && role == StateRole::Leader;
-        (self.raw).set_campaign_allowed(!gives_up && !steps_down && !self.is_replaced);
+    pub(super) fn tick_leadership(&mut self) {
+        let gives_way = self.tick_disks();
+        (self.raw).set_campaign_allowed(!gives_way && !self.is_replaced);
         self.early_votes.tick();
-        if !disk_stalled || matches!(role, StateRole::Follower | StateRole::Leader) {
+        // The election of a candidate does not time out while its requests for votes wait for the disk.
+        let role = self.raw.basic_status().soft_state.state;
+        if !self.is_disk_stalled() || matches!(role, StateRole::Follower | StateRole::Leader) {
             self.raw.tick();
         }
         // A recovery takes any member's leader as proof that the quorum is not lost.
         self.raw.forget_silent_leader();
         self.tick_succession();
-        self.tick_commit_lag();
     }
 }

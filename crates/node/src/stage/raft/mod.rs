@@ -7,9 +7,8 @@
 mod addresses;
 mod catch_up;
 mod changes;
-mod disk_stall;
+mod disks;
 mod early_votes;
-mod lag;
 mod leadership;
 mod priority;
 mod proposals;
@@ -41,8 +40,8 @@ use crate::state::revocations::{LeaseBasis, Revocations, granted_by, revoked_by}
 use crate::state::status::Leadership;
 use catch_up::CatchUp;
 use changes::LoggedChanges;
+use disks::Disks;
 use early_votes::EarlyVotes;
-use lag::Lag;
 use priority::Priorities;
 use proposals::Held;
 use reads::ReadRound;
@@ -52,7 +51,6 @@ use unsent::Unsent;
 use witness::Witnesses;
 
 pub use catch_up::CatchUpLimits;
-pub use disk_stall::StallDetector;
 pub use unconfirmed::Proposal;
 
 /// A job that the log stage has completed. Jobs complete in order.
@@ -160,11 +158,10 @@ pub enum Input<R> {
     },
     /// Whether a recovery has replaced the cluster of this member.
     Replaced(bool),
+    /// Whether this member is connected to enough voters to be elected.
+    QuorumConnected(bool),
     /// One tick has passed.
-    Tick {
-        /// Whether the oldest unfinished fsync has taken longer than an election timeout.
-        disk_stalled: bool,
-    },
+    Tick,
     /// Advance the election clock by this many ticks. Used at start.
     AdvanceTicks(usize),
 }
@@ -302,27 +299,12 @@ pub struct RaftStage<R> {
     early_votes: EarlyVotes,
     addresses: Option<Addresses>,
     priorities: Priorities,
+    disks: Disks,
     witnesses: Witnesses,
     catch_up: CatchUp,
     unsent_reads: Vec<R>,
     rounds: VecDeque<ReadRound<R>>,
     read_context: u64,
-    /// Whether another member has asked for votes during the current stall of the log.
-    is_election_wanted: bool,
-    /// Whether this member answers no heartbeats; see `is_in_the_way`.
-    is_silent: bool,
-    /// The ticks for which the current write to the log has lasted, once it counts as stalled.
-    write_ticks: usize,
-    /// For how long entries wait for this member's log.
-    disk_lag: Lag,
-    /// For how long entries wait for their commit.
-    commit_lag: Lag,
-    /// For a leader: for how long entries wait for a quorum without it.
-    followers_lag: Lag,
-    /// Ticks since the followers have overtaken the stalled write of this leader.
-    stalled_ticks: usize,
-    /// The last index that this leader has synced, and the ticks for which the others have been further.
-    held_back: Option<(LogIndex, usize)>,
     is_replaced: bool,
     fault_told: bool,
 }
@@ -341,6 +323,7 @@ impl<R> RaftStage<R> {
             last_hard_state: hard_state,
             addresses: None,
             priorities: Priorities::default(),
+            disks: Disks::default(),
             witnesses: Witnesses::default(),
             deferred: None,
             changes,
@@ -360,14 +343,6 @@ impl<R> RaftStage<R> {
             unsent_reads: Vec::new(),
             rounds: VecDeque::new(),
             read_context,
-            is_election_wanted: false,
-            is_silent: false,
-            write_ticks: 0,
-            disk_lag: Lag::default(),
-            commit_lag: Lag::default(),
-            followers_lag: Lag::default(),
-            stalled_ticks: 0,
-            held_back: None,
             is_replaced: false,
             fault_told: false,
         }
@@ -411,6 +386,7 @@ impl<R> RaftStage<R> {
             effects.log_fault = Some(fault.clone());
             effects.send.clear();
         }
+        self.disks.own.begin(effects.persist.len());
         self.refresh_leadership();
         effects
     }
@@ -481,10 +457,7 @@ impl<R> RaftStage<R> {
                 ));
             }
             Input::Peer(message) => {
-                self.is_election_wanted |= matches!(
-                    message.msg_type(),
-                    MessageType::MsgPreVote | MessageType::MsgVote
-                );
+                self.note_disk(&message);
                 if self.note_witness(&message)
                     && self.note_priority(&message)
                     && self.early_votes.admits(&message)
@@ -560,7 +533,8 @@ impl<R> RaftStage<R> {
                 self.raw.report_snapshot(id, status);
                 self.catch_up.end_transfer(id);
             }
-            Input::Tick { disk_stalled } => self.tick(disk_stalled, effects),
+            Input::QuorumConnected(is_connected) => self.priorities.lacks_quorum = !is_connected,
+            Input::Tick => self.tick(effects),
             Input::AdvanceTicks(ticks) => {
                 for _ in 0..ticks {
                     self.raw.tick();
@@ -583,6 +557,7 @@ impl<R> RaftStage<R> {
     }
 
     fn persisted(&mut self, done: Persisted, effects: &mut Effects<R>) {
+        self.disks.own.end(!done.entries.is_empty());
         // A stall has ended, and the acknowledgement of this write may complete a transfer before the next tick.
         self.raw.set_campaign_allowed(!self.is_replaced);
         if let Some(hard_state) = done.hard_state {
@@ -640,10 +615,10 @@ impl<R> RaftStage<R> {
         }
     }
 
-    fn tick(&mut self, disk_stalled: bool, effects: &mut Effects<R>) {
+    fn tick(&mut self, effects: &mut Effects<R>) {
         self.tick_priority();
         self.tick_witness();
-        self.tick_leadership(disk_stalled);
+        self.tick_leadership();
         self.tick_proposals(effects);
         self.tick_reads(effects);
         let raw = &self.raw;
@@ -673,6 +648,9 @@ impl<R> RaftStage<R> {
         // So its requests wait for the job with its own vote, which follows them in this list.
         let mut vote_requests = Vec::new();
         for mut message in ready.messages {
+            if !self.state_disk(&mut message) {
+                continue;
+            }
             self.early_votes.mark(&mut message);
             self.state_priority(&mut message);
             self.address_witness(&mut message);
@@ -706,7 +684,6 @@ impl<R> RaftStage<R> {
                 {
                     vote_requests.push(message);
                 }
-                _ if self.is_silent && message.msg_type() == MessageType::MsgHeartbeatResp => {}
                 _ => {
                     invariants::needs_no_sync(&message);
                     effects.send.push(message);
@@ -817,9 +794,7 @@ mod tests {
     #[test]
     fn a_read_without_a_quorum_fails_and_is_not_retried() {
         let mut stage = member(MemberId(1));
-        let tick = || Input::Tick {
-            disk_stalled: false,
-        };
+        let tick = || Input::Tick;
         stage.step([Input::Read(7)]);
         let (mut retried, mut failed, mut slow) = (0, Vec::new(), 0);
         for ticks in 1..=40 {
@@ -880,9 +855,7 @@ mod tests {
         stage.step([from(MemberId(2), MessageType::MsgVoteResp, Term(3), true)]);
         let mut sent = Vec::new();
         for _ in 0..2 {
-            let effects = stage.step([Input::Tick {
-                disk_stalled: false,
-            }]);
+            let effects = stage.step([Input::Tick]);
             sent.extend(effects.send);
         }
         assert!(
@@ -907,9 +880,7 @@ mod tests {
         (effects.send.into_iter()).find(|message| message.msg_type() == MessageType::MsgProp)
     }
 
-    const TICK: Input<u8> = Input::Tick {
-        disk_stalled: false,
-    };
+    const TICK: Input<u8> = Input::Tick;
 
     #[test]
     fn a_preferred_member_asks_later_after_many_transfers_in_earlier_runs() {
@@ -998,11 +969,7 @@ mod tests {
                 ..Message::default()
             })]
         };
-        let tick = || {
-            vec![Input::Tick {
-                disk_stalled: false,
-            }]
-        };
+        let tick = || vec![Input::Tick];
         let mut stages = [member(MemberId(1)), member(MemberId(2))];
         exchange(
             &mut stages,

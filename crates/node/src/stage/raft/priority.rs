@@ -45,8 +45,8 @@ impl Standing {
 /// A read with which a follower finds out whether it is current. Behind a congested link, the commit index in appends is as late as
 /// their entries.
 ///
-/// After an election timeout, the reads are padded with as many bytes as the member would send as the leader. A link that carries a
-/// follower's traffic may be too slow for that.
+/// A link that carries a follower's traffic may be too slow for a leader's. So after an election timeout, the reads are padded with the bytes
+/// that the member would have sent as the leader, and it asks for the leadership only when it has sent all of them.
 #[derive(Debug, Clone, Copy)]
 struct Probe {
     context: u64,
@@ -55,8 +55,18 @@ struct Probe {
     committed: Option<LogIndex>,
     /// The padding that it may have.
     bytes_max: usize,
-    /// Whether a leader would have sent more.
+    /// Whether some padding is left for the next one.
     is_short: bool,
+}
+
+/// The state of a follower's probes after a tick.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Trial {
+    Running,
+    /// A probe has ended in time, and has left no padding for the next one.
+    AllSent,
+    /// The follower has not applied in time what the leader had committed.
+    Failed,
 }
 
 /// What one member knows about priorities.
@@ -75,8 +85,10 @@ pub(super) struct Priorities {
     followed: MemberId,
     /// For a follower that wants to lead.
     probe: Option<Probe>,
-    /// The bytes of the entries that it has received since the last probe.
-    received_bytes: usize,
+    /// The bytes that it would have sent as the leader since its first probe, less the padding so far.
+    unsent_bytes: usize,
+    /// Whether it is connected to too few voters to be elected.
+    pub(super) lacks_quorum: bool,
     /// The padding of the probe that is about to be sent.
     padding_bytes: usize,
     /// For a leader: its commit index at the beginning of this period, and that of the period before.
@@ -87,6 +99,13 @@ pub(super) struct Priorities {
     debts: BTreeMap<MemberId, usize>,
 }
 
+impl Priorities {
+    fn end_trial(&mut self) {
+        (self.own.steady_ticks, self.probe) = (0, None);
+        (self.unsent_bytes, self.padding_bytes) = (0, 0);
+    }
+}
+
 impl<R> RaftStage<R> {
     fn steady_ticks(&self) -> usize {
         TRANSFER_AFTER_TIMEOUTS * self.params.election_ticks
@@ -95,10 +114,10 @@ impl<R> RaftStage<R> {
     /// Keeps the leadership from coming straight back to this member.
     pub(super) fn yield_leadership(&mut self) {
         self.priorities.yields_until = self.priorities.now + self.steady_ticks();
-        self.priorities.own.steady_ticks = 0;
+        self.priorities.end_trial();
     }
 
-    fn transfer_interval(&self) -> usize {
+    pub(super) fn transfer_interval(&self) -> usize {
         TRANSFER_INTERVAL_TIMEOUTS * self.params.election_ticks
     }
 
@@ -139,11 +158,10 @@ impl<R> RaftStage<R> {
         match message.msg_type() {
             _ if message.term < self.raw.term() => {}
             MessageType::MsgApp if state.probe.is_some() => {
-                state.received_bytes += message
-                    .entries
-                    .iter()
-                    .map(|it| it.data.len())
-                    .sum::<usize>()
+                let members = self.raw.progress().count();
+                let receivers = members.saturating_sub(1 + self.witnesses.ids.len());
+                let bytes: usize = message.entries.iter().map(|it| it.data.len()).sum();
+                state.unsent_bytes += bytes * receivers;
             }
             MessageType::MsgHeartbeat => {
                 (state.own.code, state.own.heard_ticks, state.best_code) =
@@ -155,6 +173,7 @@ impl<R> RaftStage<R> {
             }
             MessageType::MsgTransferLeader if self.raw.is_leader() => {
                 if self.is_transferring()
+                    || self.may_election_stall()
                     || self.successors().all(|(_, id)| id != message.from)
                     || !self.is_within_rate(message.from)
                 {
@@ -246,7 +265,7 @@ impl<R> RaftStage<R> {
             state.committed = [status.hard_state.commit, state.committed[0]];
         }
         if self.raw.is_leader() {
-            (state.own.steady_ticks, state.probe) = (0, None);
+            state.end_trial();
             return self.lead_by_priority();
         }
         (state.led_ticks, state.has_handed_over) = (0, false);
@@ -266,19 +285,24 @@ impl<R> RaftStage<R> {
         }
         let wants_to_lead = is_preferred
             && self.knows_leader()
+            && !self.priorities.lacks_quorum
             && self.raw.config().voters.contains(id)
             && (self.is_trying_link() || self.is_within_rate(id));
-        let is_current = wants_to_lead && self.tick_probe(status.applied);
-        self.priorities.probe.take_if(|_| !is_current);
+        let progress = wants_to_lead.then(|| self.tick_probe(status.applied));
+        let is_current = progress.is_some_and(|it| it != Trial::Failed);
         self.priorities.own.tick(is_current);
+        let ticks = self.priorities.own.steady_ticks;
         // Each attempt counts, also one that fails. The padding delays this member's messages, and a leader of etcd takes no writes
         // during a transfer.
-        if self.priorities.own.steady_ticks == election_ticks {
+        if ticks == election_ticks {
             self.count_transfer(id);
         }
-        if self.priorities.own.steady_ticks >= self.steady_ticks() {
-            self.priorities.own.steady_ticks = 0;
+        let asks = ticks >= self.steady_ticks() && progress == Some(Trial::AllSent);
+        if asks {
             self.raw.transfer_leader(id);
+        }
+        if asks || !is_current || ticks >= 2 * self.steady_ticks() {
+            self.priorities.end_trial();
         }
     }
 
@@ -286,31 +310,34 @@ impl<R> RaftStage<R> {
         self.priorities.own.steady_ticks >= self.params.election_ticks
     }
 
-    /// Keeps one probe under way. Returns false if this follower has not applied in time what the leader had committed.
-    fn tick_probe(&mut self, applied: LogIndex) -> bool {
+    /// Keeps one probe under way.
+    fn tick_probe(&mut self, applied: LogIndex) -> Trial {
         let quick_ticks = stall_ticks(self.params.election_ticks);
-        let bytes_max = match &mut self.priorities.probe {
+        let (progress, bytes_max) = match &mut self.priorities.probe {
             Some(probe) if probe.committed.is_none_or(|index| applied < index) => {
                 probe.ticks += 1;
-                return probe.ticks < quick_ticks * if probe.is_short { 1 } else { 2 };
+                return match probe.ticks < 2 * quick_ticks {
+                    true => Trial::Running,
+                    false => Trial::Failed,
+                };
             }
-            Some(probe) if probe.is_short => (2 * probe.bytes_max).min(PROBE_BYTES_MAX),
-            Some(probe) => probe.bytes_max,
-            None => PROBE_BYTES_FIRST,
+            Some(probe) if !probe.is_short => (Trial::AllSent, probe.bytes_max),
+            Some(probe) if probe.ticks < quick_ticks => (Trial::Running, 2 * probe.bytes_max),
+            Some(probe) => (Trial::Running, probe.bytes_max),
+            None => (Trial::Running, PROBE_BYTES_FIRST),
         };
-        let members = self.raw.progress().count();
-        let receivers = members.saturating_sub(1 + self.witnesses.ids.len());
-        let received = std::mem::take(&mut self.priorities.received_bytes);
-        let bytes = usize::from(self.is_trying_link()) * received * receivers;
-        self.priorities.padding_bytes = bytes.min(bytes_max);
-        self.priorities.probe = Some(Probe {
-            context: self.request_read_index(),
+        let (is_padded, context) = (self.is_trying_link(), self.request_read_index());
+        let (state, bytes_max) = (&mut self.priorities, bytes_max.min(PROBE_BYTES_MAX));
+        state.padding_bytes = usize::from(is_padded) * state.unsent_bytes.min(bytes_max);
+        state.unsent_bytes -= state.padding_bytes;
+        state.probe = Some(Probe {
+            context,
             ticks: 0,
             committed: None,
             bytes_max,
-            is_short: bytes > bytes_max,
+            is_short: is_padded && state.unsent_bytes > 0,
         });
-        true
+        progress
     }
 
     /// Sees each response to a read of this run.

@@ -40,7 +40,7 @@ impl<R> RaftStage<R> {
         let mut has_ticked = false;
         let inputs = inputs
             .into_iter()
-            .inspect(|input| has_ticked |= matches!(input, Input::Tick { .. }));
+            .inspect(|input| has_ticked |= matches!(input, Input::Tick));
         let mut effects = self.step(inputs);
         if has_ticked {
             self.unconfirmed.retain(&is_waiting);

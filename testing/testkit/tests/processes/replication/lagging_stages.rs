@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::ServerKind::{Ferrite, Witness};
 use ferrite_testkit::calls::client_with_timeout;
 use ferrite_testkit::{
     Builder, Cluster, Ports, WAIT_TIMEOUT, calls, pb, put_until_accepted, requests, wait_until,
@@ -12,7 +11,7 @@ use crate::durability::failpoints;
 use crate::maintenance::slow_disks::save_snapshot;
 use crate::{STABLE_ELECTION_MS, beside_others, put};
 
-fn with_failpoints(members: usize) -> Builder {
+pub(super) fn with_failpoints(members: usize) -> Builder {
     (Cluster::builder().members(members)).variable("GOFAIL_HTTP", "127.0.0.1:0")
 }
 
@@ -164,24 +163,6 @@ async fn a_vote_that_takes_longer_than_two_election_timeouts_elects_a_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs failpoints"]
-async fn a_leader_with_a_slow_disk_keeps_leading_while_its_witness_is_silent() {
-    let _turn = beside_others().await;
-    let builder = with_failpoints(3).kinds(&[Ferrite, Ferrite, Witness]);
-    let cluster = builder.election_ms(1_000).start().await;
-    put(&cluster.client(0), "before", "v").await;
-    let before = cluster.leader_and_term().await;
-    let failpoints = failpoints::address(cluster.member(before.0)).await;
-    cluster.member(2).pause();
-    // The leader counts a member as heard for an election timeout.
-    tokio::time::sleep(Duration::from_millis(2_500)).await;
-    failpoints::set(&failpoints, "walBeforeSync", r#"1*sleep("3s")"#);
-    put_until_accepted(&cluster.client(before.0), "slow").await;
-    let status = calls::status(&cluster.client(before.0)).await;
-    assert_eq!(status.raft_term, before.1);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs failpoints"]
 async fn a_follower_takes_the_next_change_at_once_although_the_leader_applies_slowly() {
     let _turn = beside_others().await;
     let cluster = with_failpoints(3)
@@ -221,44 +202,4 @@ async fn a_leader_whose_disk_hangs_at_the_commit_of_a_change_is_replaced() {
         requests::add_learner(url),
     )
     .await;
-}
-
-/// Cuts the leader off from as many voters as it can spare, and makes the log of the leader or of another voter hang. The rest are
-/// a quorum that is connected.
-async fn the_others_elect_a_leader(
-    members: usize,
-    hung_after_leader: usize,
-    puts_before_cut: usize,
-) {
-    let builder = with_failpoints(members).partitionable();
-    let cluster = builder.election_ms(1_000).start().await;
-    let leader = cluster.leader().await;
-    let after_leader = |offset| (leader + offset) % members;
-    let mut links = Vec::new();
-    for other in (members / 2 + 1..members).map(after_leader) {
-        links.push(cluster.link(leader, other).await);
-        links.push(cluster.link(other, leader).await);
-    }
-    let client = cluster.client(after_leader(members / 2));
-    put_until_accepted(&client, "before").await;
-    let failpoints = failpoints::address(cluster.member(after_leader(hung_after_leader))).await;
-    failpoints::set(&failpoints, "walBeforeSync", r#"sleep("10m")"#);
-    for _ in 0..puts_before_cut {
-        put_until_accepted(&client, "between").await;
-    }
-    cluster.relays().cut(links);
-    put_until_accepted(&client, "after").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs failpoints"]
-async fn a_member_whose_disk_hangs_keeps_no_leader_in_office_that_cannot_commit() {
-    let _turn = beside_others().await;
-    // With four members, the others need the vote of one that hears the leader, or of the leader. After 600 puts the leader
-    // sends the hung follower no more entries.
-    tokio::join!(
-        the_others_elect_a_leader(3, 0, 0),
-        the_others_elect_a_leader(4, 0, 0),
-        the_others_elect_a_leader(4, 1, 600)
-    );
 }

@@ -6,6 +6,7 @@ mod forwarding;
 mod lagging_stages;
 mod no_leader;
 mod slow_links;
+mod slow_quorums;
 mod snapshot_transfer;
 mod suspended_members;
 mod two_sites;

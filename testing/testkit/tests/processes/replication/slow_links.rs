@@ -64,10 +64,16 @@ async fn start(builder: Builder, ports: &mut Ports) -> (Cluster, Arc<AtomicU64>)
 
 /// Writes for 12 seconds, and fails if a write does. The last one reaches the slow member 12 seconds late, and would time out after 8.
 async fn write_faster_than_the_link(cluster: &Cluster, through: usize) {
+    write_in_bursts(cluster, through, 1).await;
+}
+
+async fn write_in_bursts(cluster: &Cluster, through: usize, burst: u64) {
     let (client, mut puts) = (patient(cluster, through), JoinSet::new());
-    let mut pace = tokio::time::interval(Duration::from_millis(40));
-    for _ in 0..300 {
-        pace.tick().await;
+    let mut pace = tokio::time::interval(Duration::from_millis(40 * burst));
+    for number in 0..300 {
+        if number % burst == 0 {
+            pace.tick().await;
+        }
         let client = client.clone();
         puts.spawn(async move { put(&client, "key", &"v".repeat(2_000)).await });
     }
@@ -122,9 +128,8 @@ async fn a_preferred_member_behind_a_slow_link_does_not_ask_for_the_leadership()
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_preferred_member_that_can_follow_but_not_lead_does_not_ask_for_the_leadership() {
-    let (_turn, mut ports) = (beside_others().await, Ports::default());
+async fn stays_a_follower(burst: u64) {
+    let mut ports = Ports::default();
     let builder = Cluster::builder().members(3);
     let builder = builder.extra_args_at(0, &["--leader-priority=2"]);
     let (cluster, slow) = start(builder, &mut ports).await;
@@ -132,6 +137,12 @@ async fn a_preferred_member_that_can_follow_but_not_lead_does_not_ask_for_the_le
     cluster.move_leader(1).await;
     // The leader needs the preferred member for each commit.
     cluster.member(2).kill9();
-    write_faster_than_the_link(&cluster, 1).await;
+    write_in_bursts(&cluster, 1, burst).await;
     assert_eq!(cluster.leader().await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_preferred_member_that_can_follow_but_not_lead_does_not_ask_for_the_leadership() {
+    let _turn = beside_others().await;
+    tokio::join!(stays_a_follower(1), stays_a_follower(25));
 }

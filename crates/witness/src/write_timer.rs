@@ -1,0 +1,101 @@
+//! Measures the writes of a voter's log in ticks, and states the result in its heartbeat responses.
+//!
+//! A paused process has no ticks, so its pause is not blamed on the disk.
+
+use ferrite_proto::raftpb::Message;
+
+use crate::wire;
+
+/// Follows the writes of one log. They end in order, and one sync may end several.
+#[derive(Debug, Clone, Default)]
+pub struct WriteTimer {
+    unfinished: usize,
+    /// The ticks that have seen the oldest unfinished write at the disk.
+    seen: usize,
+    /// The duration of the longest write with entries that has ended since the last tick.
+    ended: Option<usize>,
+    recent: usize,
+}
+
+impl WriteTimer {
+    /// Notes that this many writes were requested.
+    pub fn begin(&mut self, writes: usize) {
+        self.unfinished += writes;
+    }
+
+    /// Notes the end of the oldest write. One without entries may have needed no sync, so it cannot show that the disk is quick.
+    pub fn end(&mut self, has_entries: bool) {
+        if has_entries {
+            self.ended = self.ended.max(Some(self.current_ticks()));
+        }
+        (self.unfinished, self.seen) = (self.unfinished.saturating_sub(1), 0);
+    }
+
+    /// Counts a tick.
+    pub fn tick(&mut self) {
+        self.seen += usize::from(self.unfinished > 0);
+        self.recent = (self.ended.take().unwrap_or(self.recent)).max(self.current_ticks());
+    }
+
+    /// The whole ticks for which the write in progress has lasted.
+    pub fn current_ticks(&self) -> usize {
+        self.seen.saturating_sub(1)
+    }
+
+    /// The duration of the last write with entries, or of a later write that is longer. It stays high between the syncs of a slow disk.
+    pub fn recent_ticks(&self) -> usize {
+        self.recent
+    }
+
+    /// States the recent duration in a heartbeat response, and returns whether the response may be sent.
+    ///
+    /// A leader that does not compare disks takes any response for a member that can commit. So a stalled member is silent towards it,
+    /// as a member of etcd is, if a quorum could do without both.
+    pub fn admits_response(
+        &self,
+        response: &mut Message,
+        does_leader_compare: bool,
+        voters: usize,
+        election_ticks: usize,
+    ) -> bool {
+        wire::state_write_ticks(response, self.recent);
+        does_leader_compare || voters <= SMALL_CLUSTER || self.current_ticks() < election_ticks
+    }
+}
+
+/// Up to this many voters, any two are a quorum. A leader with a sound disk that needs a stalled follower then has no better successor.
+pub const SMALL_CLUSTER: usize = 3;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn write(timer: &mut WriteTimer, writes: usize, ticks: usize, has_entries: bool) -> usize {
+        timer.begin(writes);
+        (0..=ticks).for_each(|_| timer.tick());
+        assert_eq!(timer.current_ticks(), ticks);
+        (0..writes).for_each(|_| timer.end(has_entries));
+        timer.tick();
+        assert_eq!(timer.current_ticks(), 0);
+        timer.recent_ticks()
+    }
+
+    #[test]
+    fn only_a_write_with_entries_shows_that_a_slow_disk_is_quick_again() {
+        let mut timer = WriteTimer::default();
+        assert_eq!(write(&mut timer, 3, 25, true), 25);
+        assert_eq!(write(&mut timer, 1, 0, false), 25);
+        assert_eq!(write(&mut timer, 1, 40, false), 40);
+        assert_eq!(write(&mut timer, 1, 2, true), 2);
+    }
+
+    #[test]
+    fn the_time_behind_an_earlier_write_does_not_count() {
+        let mut timer = WriteTimer::default();
+        timer.begin(2);
+        (0..9).for_each(|_| timer.tick());
+        timer.end(true);
+        (0..4).for_each(|_| timer.tick());
+        assert_eq!((timer.current_ticks(), timer.recent_ticks()), (3, 8));
+    }
+}
