@@ -1,5 +1,6 @@
 //! Reads a log: finds the segments, orders them and decodes their records. Changes nothing on disk.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -21,6 +22,9 @@ const READ_BYTES: usize = 256 * 1024;
 
 /// Number of the types of entries.
 const ENTRY_TYPES: u64 = 3;
+
+/// The part that is malformed if the last segment has lost its first records.
+pub(crate) const SEGMENT: &str = "segment";
 
 /// The contents of a log after a snapshot.
 #[derive(Clone, Debug, PartialEq)]
@@ -176,6 +180,8 @@ struct Segment {
     file: Box<dyn LogFile>,
     len: u64,
     last: bool,
+    /// Whether its metadata record was read. A segment gets its name after that record is synced, so no crash ends it earlier.
+    has_header: Cell<bool>,
     block: Vec<u8>,
     block_at: u64,
     /// False after an `EIO`, so that a bad sector after the end of the log does not count as damage.
@@ -253,9 +259,20 @@ impl Segment {
         }
     }
 
+    fn lost_header(&self, offset: u64) -> Error {
+        Error::Malformed {
+            file: self.path.to_path_buf(),
+            offset,
+            what: SEGMENT,
+            detail: "it ends before its metadata record, so its entries are lost".into(),
+        }
+    }
+
     fn cut_short(&self, offset: u64, length: u64, left: u64) -> Error {
         let file = self.path.to_path_buf();
-        if self.last {
+        if self.last && !self.has_header.get() {
+            self.lost_header(offset)
+        } else if self.last {
             let detail = format!("a record of {length} bytes, {left} bytes left");
             Error::UnexpectedEof {
                 file,
@@ -328,6 +345,7 @@ impl LogReader {
                     file,
                     len,
                     last,
+                    has_header: Cell::new(false),
                     block: Vec::new(),
                     block_at: 0,
                     reads_ahead: true,
@@ -357,6 +375,9 @@ impl LogReader {
             }
             if segment.last {
                 segment.check_last_frame(self.good, 0, self.crc)?;
+                if !segment.has_header.get() {
+                    return Err(segment.lost_header(self.good));
+                }
                 // Keep the segment: appending continues at this position.
                 return Ok(None);
             }
@@ -379,7 +400,7 @@ impl LogReader {
         if got < whole {
             return Err(segment.cut_short(offset, whole as u64, got as u64));
         }
-        let last = segment.last;
+        let last = segment.last && segment.has_header.get();
         let body = segment.buffered(body_at, whole);
         let torn =
             |what: &str| (last && record::looks_torn(body, body_at)).then(|| what.to_owned());
@@ -425,6 +446,9 @@ impl LogReader {
                 });
             }
         };
+        if record.kind == record::METADATA {
+            segment.has_header.set(true);
+        }
         self.crc = crc;
         self.good = body_at + whole as u64;
         Ok(Some(Item {

@@ -80,6 +80,10 @@ fn verify_segment(
         let item = match reader.next() {
             Ok(Some(item)) if *item.file == *path => item,
             Ok(Some(_)) => return Ok(()),
+            // The next segment is reported in its turn.
+            Err(Error::Malformed { file, what, .. }) if what == reader::SEGMENT && file != path => {
+                return Ok(());
+            }
             end => break end.map(drop),
         };
         let expected = leading.next();

@@ -261,15 +261,6 @@ impl Wal {
         let (recovered, end) = reader::read_all(&mut log, dir, from, false)?;
 
         let tail_path = dir.join(&last.name);
-        // A segment gets its name after its first records are synced, so no crash leaves it empty.
-        if end.offset == 0 {
-            return Err(Error::Malformed {
-                file: tail_path,
-                offset: 0,
-                what: "segment",
-                detail: "it has no records".into(),
-            });
-        }
         // The log is readable, but appending here would put parts of two records into one sector.
         if end.offset % 8 != 0 {
             return Err(Error::Malformed {

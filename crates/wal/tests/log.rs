@@ -660,6 +660,36 @@ fn segments_are_preallocated_on_a_real_disk() {
     assert_eq!(read.entries, [all, more].concat());
 }
 
+#[test]
+fn a_last_segment_that_ends_before_its_metadata_is_damage_for_every_reader() {
+    for length in [0, 4, 16, 28] {
+        let (fs, dir) = (disk(1), Path::new(DIR));
+        let mut closed = Vec::new();
+        let crc = record::append(&mut closed, 4, &[], 0);
+        let crc = record::append(&mut closed, 1, &metadata().encode_to_vec(), crc);
+        let crc = record::append(&mut closed, 5, &start().encode_to_vec(), crc);
+        fs.put(&first(), &closed);
+        let mut last = Vec::new();
+        record::append(&mut last, 4, &[], crc);
+        record::append(&mut last, 1, &metadata().encode_to_vec(), crc);
+        let path = dir.join(wal_name(1, LogIndex(1)));
+        fs.put(&path, &last);
+        assert!(Wal::read_on(&fs, dir, &start()).is_ok());
+
+        fs.put(&path, &last[..length]);
+        let damaged = ferrite_wal::verify(&fs, dir, LogIndex::ZERO, &mut || ()).expect("a result");
+        assert_eq!(Vec::from_iter(damaged.iter().map(|it| it.seq)), [1]);
+        for error in [
+            Wal::read_on(&fs, dir, &start()).err(),
+            Wal::repair_on(&fs, dir).err(),
+            Wal::open(dir, &start(), options(&fs, 5000)).err(),
+        ] {
+            let error = error.map(|error| error.to_string()).unwrap_or_default();
+            assert!(error.contains("its entries are lost"), "{length}: {error}");
+        }
+    }
+}
+
 /// A frame without padding can be read, but no program writes one. The fuzzer found it: it caused a panic.
 #[test]
 fn a_log_whose_last_record_is_not_padded_is_named_and_not_appended_to() {
