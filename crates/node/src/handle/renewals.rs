@@ -56,6 +56,17 @@ impl Renewal {
     }
 }
 
+/// One attempt of the leader to answer renewals.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    /// It waits only for a round of heartbeats.
+    Prompt,
+    /// It also clears checkpoints.
+    First,
+    /// It follows a linearizable read, so it also answers for leases that the log grants or revokes.
+    AfterRead,
+}
+
 /// What the open renewals wait for.
 #[derive(Default)]
 struct Waits {
@@ -188,16 +199,7 @@ impl Node {
     /// Answers the open renewals on this member. If a lease has expired, waits until it is revoked or extended.
     async fn renew_locally(&self, renewals: &mut [Renewal]) -> Result<(), Error> {
         loop {
-            let expired = match self.renew_unexpired(renewals, true).await {
-                // An early failure would end the stream, and with it the renewals of other leases.
-                Err(Error::AppliedIndexTimeout)
-                    if self.config().maintenance.fast_lease_keep_alive =>
-                {
-                    Box::pin(self.read_as_leader(self.linearizable())).await?;
-                    Box::pin(self.try_renewals(renewals, true)).await?.expired
-                }
-                outcome => outcome?,
-            };
+            let expired = self.renew_unexpired(renewals, true).await?;
             if expired.is_empty() {
                 return Ok(());
             }
@@ -214,17 +216,23 @@ impl Node {
         renewals: &mut [Renewal],
         may_wait: bool,
     ) -> Result<Vec<oneshot::Receiver<()>>, Error> {
-        let mut waits = self.try_renewals(renewals, false).await?;
+        let first = if may_wait { Pass::First } else { Pass::Prompt };
+        let mut waits = self.try_renewals(renewals, first).await?;
         if waits.needs_read && may_wait {
             // Boxed, so that the futures of all other renewals stay small.
-            Box::pin(self.read_as_leader(self.read_leases())).await?;
-            waits = Box::pin(self.try_renewals(renewals, true)).await?;
+            match self.config().maintenance.fast_lease_keep_alive {
+                // An early failure would end the stream, and with it the renewals of other leases.
+                true => Box::pin(self.read_as_leader(self.linearizable())).await?,
+                false => Box::pin(self.read_as_leader(self.read_leases())).await?,
+            }
+            waits = Box::pin(self.try_renewals(renewals, Pass::AfterRead)).await?;
         }
         Ok(waits.expired)
     }
 
     /// Answers the open renewals that need not wait for the apply stage. Every lease is extended before the first one waits.
-    async fn try_renewals(&self, renewals: &mut [Renewal], has_read: bool) -> Result<Waits, Error> {
+    async fn try_renewals(&self, renewals: &mut [Renewal], pass: Pass) -> Result<Waits, Error> {
+        let has_read = pass == Pass::AfterRead;
         let leases = &self.0.links.leases;
         let term = self.status().term();
         let check = LeaderCheck::for_renewal(self.status());
@@ -238,6 +246,8 @@ impl Node {
                 RenewalOutcome::Renewed(ttl) => renewed.push((renewal, ttl)),
             }
         }
+        // The answer for a lease with a checkpoint needs a log entry.
+        renewed.retain(|(renewal, _)| pass != Pass::Prompt || !leases.has_checkpoint(renewal.id));
         if renewed.is_empty() {
             return Ok(waits);
         }

@@ -493,6 +493,29 @@ async fn a_slow_leader_renews_leases_during_a_change_of_roles_and_saves_what_is_
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs failpoints"]
+async fn a_forwarded_renewal_gets_its_answer_from_a_leader_that_stays_two_seconds_behind() {
+    let _turn = beside_others().await;
+    let (cluster, leader, follower) = three_members().await;
+    let quick = cluster.client(follower);
+    before_entries(&cluster, leader, r#"sleep("500ms")"#).await;
+    for _ in 0..4 {
+        put(&quick, "k", "v").await;
+    }
+    let keeps_it_behind = async {
+        let mut pace = tokio::time::interval(Duration::from_millis(500));
+        loop {
+            pace.tick().await;
+            put(&quick, "k", "v").await;
+        }
+    };
+    tokio::select! {
+        () = keeps_it_behind => {}
+        answer = renew(&quick, 1) => assert_eq!(answer.ok(), Some(0)),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
 async fn renewals_that_wait_for_a_slow_leader_delay_no_others() {
     let _turn = beside_others().await;
     let (cluster, leader, follower) = three_members().await;
