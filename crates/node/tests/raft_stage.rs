@@ -8,6 +8,7 @@ use ferrite_proto::raftpb::{
 };
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::{Config, MemStorage, RawNode};
+use ferrite_witness::Report;
 use prost::Message as _;
 
 type Stage = RaftStage<()>;
@@ -371,7 +372,21 @@ fn a_late_vote_elects_a_candidate_but_not_a_former_leader() {
 }
 
 /// A follower that the leader does not hear.
-const AWAY: Option<u64> = None;
+const AWAY: Option<Report> = None;
+
+/// A follower of etcd.
+const ETCD: Option<Report> = Some(Report {
+    write_ticks: 0,
+    candidates: None,
+});
+
+/// A follower whose writes take this many ticks, and that this many voters ask for its vote.
+fn follower(write_ticks: u64, candidates: usize) -> Option<Report> {
+    Some(Report {
+        write_ticks: write_ticks as usize,
+        candidates: Some(candidates),
+    })
+}
 
 /// A leader of this many voters, whose followers have its whole log.
 struct Led {
@@ -411,14 +426,14 @@ impl Led {
         self.unfinished = self.stage.step([propose(Term(1), 1)]).persist;
     }
 
-    /// Runs for this many ticks. `stated` gives the write ticks of each follower at a tick.
-    fn run(&mut self, ticks: u64, stated: impl Fn(u64) -> Vec<Option<u64>>) -> Reaction {
+    /// Runs for this many ticks. `stated` gives the report of each follower at a tick.
+    fn run(&mut self, ticks: u64, stated: impl Fn(u64) -> Vec<Option<Report>>) -> Reaction {
         for now in 0..ticks {
-            for (from, write_ticks) in (2..).map(MemberId).zip(stated(now)) {
+            for (from, report) in (2..).map(MemberId).zip(stated(now)) {
                 let kind = MessageType::MsgHeartbeatResp;
                 let mut response = fixtures::message(kind, from, MemberId(1), Term(1));
-                response.index = LogIndex(write_ticks.unwrap_or(0));
-                self.stage.step(write_ticks.map(|_| Input::Peer(response)));
+                report.inspect(|it| it.write(&mut response));
+                self.stage.step(report.map(|_| Input::Peer(response)));
             }
             match self.unfinished.is_empty() {
                 true => drop(settle(&mut self.stage, tick())),
@@ -432,25 +447,24 @@ impl Led {
         }
         Reaction::Stays
     }
-
-    fn after_quick_start(voters: u64) -> Led {
-        let mut led = Led::new(voters);
-        let quick = |_| vec![Some(0); voters as usize - 1];
-        assert_eq!(led.run(3, quick), Reaction::Stays);
-        led
-    }
 }
 
 #[test]
 fn a_leader_whose_disk_hangs_hands_over_when_that_gains_an_election_timeout() {
+    let quick = follower(0, 0);
     for (followers, expected) in [
-        (vec![Some(0), Some(0)], Reaction::TransfersTo(3, 10)),
-        (vec![Some(5), Some(23)], Reaction::TransfersTo(3, 33)),
-        (vec![Some(0), AWAY], Reaction::TransfersTo(2, 20)),
-        (vec![Some(0)], Reaction::Stays),
+        (vec![quick, quick], Reaction::TransfersTo(3, 10)),
+        (
+            vec![follower(5, 0), follower(23, 0)],
+            Reaction::TransfersTo(3, 33),
+        ),
+        (vec![follower(0, 1), AWAY], Reaction::TransfersTo(2, 10)),
+        (vec![ETCD, AWAY], Reaction::TransfersTo(2, 70)),
+        (vec![quick, AWAY], Reaction::Stays),
+        (vec![quick], Reaction::Stays),
         (vec![], Reaction::Stays),
     ] {
-        let mut led = Led::after_quick_start(followers.len() as u64 + 1);
+        let mut led = Led::new(followers.len() as u64 + 1);
         led.hang();
         assert_eq!(led.run(200, |_| followers.clone()), expected);
     }
@@ -458,53 +472,56 @@ fn a_leader_whose_disk_hangs_hands_over_when_that_gains_an_election_timeout() {
 
 #[test]
 fn a_leader_stays_while_all_disks_hang_and_for_a_moment_after_the_others_have_returned() {
-    for away in 0..=2 {
-        let mut led = Led::after_quick_start(5);
+    for voters in [3, 5] {
+        let mut led = Led::new(voters);
         led.hang();
-        let hanging = |now| (0..4).map(|it| (it >= away).then_some(now)).collect();
-        assert_eq!(led.run(200, hanging), Reaction::Stays);
-        let quick = |_| (0..4).map(|it| (it >= away).then_some(0)).collect();
-        assert_eq!(led.run(200, quick), Reaction::TransfersTo(5, 9));
+        let all = |ticks| vec![follower(ticks, 0); voters as usize - 1];
+        assert_eq!(led.run(200, all), Reaction::Stays);
+        assert_eq!(led.run(200, |_| all(0)), Reaction::TransfersTo(voters, 9));
     }
 }
 
 #[test]
-fn a_leader_that_needs_a_slow_follower_hands_over_only_if_another_quorum_may_exist() {
+fn a_leader_that_needs_a_slow_follower_hands_over_only_if_another_quorum_is_quicker() {
+    let (quick, asked, slow) = (follower(0, 0), follower(0, 1), follower(60, 1));
     for (followers, expected) in [
-        (vec![Some(60), AWAY], Reaction::Stays),
-        (vec![Some(60), Some(60)], Reaction::Stays),
-        (vec![Some(60), Some(60), AWAY, AWAY], Reaction::Stays),
-        (vec![Some(0), Some(19), AWAY, AWAY], Reaction::Stays),
-        (vec![Some(0), Some(60), AWAY], Reaction::TransfersTo(2, 12)),
+        (vec![slow, AWAY], Reaction::Stays),
+        (vec![slow, slow], Reaction::Stays),
+        (vec![slow, slow, AWAY, AWAY], Reaction::Stays),
+        (vec![quick, slow, AWAY, AWAY], Reaction::Stays),
+        (vec![ETCD, slow, AWAY], Reaction::TransfersTo(2, 9)),
+        (vec![asked, slow, AWAY], Reaction::TransfersTo(2, 9)),
+        (vec![slow, asked, AWAY, AWAY], Reaction::TransfersTo(3, 9)),
+        (vec![ETCD, follower(69, 0), AWAY], Reaction::Stays),
         (
-            vec![Some(60), Some(0), AWAY, AWAY],
-            Reaction::TransfersTo(3, 12),
+            vec![ETCD, follower(70, 0), AWAY],
+            Reaction::TransfersTo(2, 9),
         ),
     ] {
-        let mut led = Led::after_quick_start(followers.len() as u64 + 1);
+        let mut led = Led::new(followers.len() as u64 + 1);
         assert_eq!(led.run(900, |_| followers.clone()), expected);
     }
 }
 
-#[test]
-fn a_leader_that_was_elected_with_a_slow_disk_tries_another_quorum_only_after_a_minute() {
-    let followers = |_| vec![Some(0), Some(30), AWAY, AWAY];
-    let reaction = Led::new(5).run(900, followers);
-    assert_eq!(reaction, Reaction::TransfersTo(2, 608));
-}
-
 /// The write has no entry: it is that of a new term.
 #[test]
-fn a_stalled_follower_is_silent_only_towards_etcd_and_only_among_more_than_three() {
-    for (voters, does_leader_compare, answers) in [(3, false, 30), (4, true, 30), (4, false, 10)] {
+fn a_follower_whose_write_hangs_falls_silent_only_towards_a_leader_that_reads_no_reports() {
+    for (does_leader_read, voters, is_asked, answers) in [
+        (true, 4, true, 90),
+        (false, 4, true, 10),
+        (false, 4, false, 70),
+        (false, 3, true, 70),
+    ] {
         let mut stage = stage((1..=voters).map(MemberId).collect());
+        let asks = || is_asked.then(|| message(MessageType::MsgPreVote, MemberId(3), Term(2)));
         let mut heartbeat =
             fixtures::message(MessageType::MsgHeartbeat, MemberId(2), MemberId(1), Term(1));
-        heartbeat.reject = does_leader_compare;
+        heartbeat.reject = does_leader_read;
         stage.step([Input::Peer(heartbeat.clone())]);
-        let stated: Vec<u64> = (0..30)
-            .flat_map(|_| stage.step([tick(), Input::Peer(heartbeat.clone())]).send)
-            .map(|response| response.index.0)
+        let stated: Vec<usize> = (0..90)
+            .map(|_| [tick(), Input::Peer(heartbeat.clone())])
+            .flat_map(|inputs| stage.step(inputs.into_iter().chain(asks())).send)
+            .map(|response| Report::read(&response).write_ticks)
             .collect();
         assert_eq!(stated, Vec::from_iter(0..answers));
     }

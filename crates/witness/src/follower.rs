@@ -15,9 +15,9 @@ use prost::Message as _;
 use self::deferral::Deferral;
 use crate::log::{Log, Position};
 use crate::record::{Record, Write};
+use crate::report::Reporter;
 use crate::timing::Timing;
 use crate::wire::{self, EARLY_CAMPAIGN, FROM_WITNESS};
-use crate::write_timer::WriteTimer;
 
 /// The context of a vote request that the leader has ordered.
 const TRANSFER_CAMPAIGN: &[u8] = b"CampaignTransfer";
@@ -97,7 +97,7 @@ pub struct Witness {
     /// At least the position of the committed entry must be written.
     is_commit_due: bool,
     term: TermState,
-    writes: WriteTimer,
+    reporter: Reporter,
     /// The ticks for which the last leader may rely on no other being elected.
     lease_ticks: usize,
     /// The process of that leader seems to have ended.
@@ -121,7 +121,7 @@ impl Witness {
             record,
             is_dirty: false,
             is_commit_due: false,
-            writes: WriteTimer::default(),
+            reporter: Reporter::new(election_ticks),
             lease_ticks: 0,
             has_leader_stopped: false,
             publish_ticks: 0,
@@ -185,18 +185,18 @@ impl Witness {
             true => Some(Write::Record(Box::new(self.record.clone()))),
             false => is_commit_due.then_some(Write::Commit(term, index)),
         };
-        self.writes.begin(write.iter().count());
+        self.reporter.writes.begin(write.iter().count());
         (write, std::mem::take(&mut self.after_sync))
     }
 
     /// Notes that the oldest write is on disk.
     pub fn note_written(&mut self) {
-        self.writes.end(true);
+        self.reporter.writes.end(true);
     }
 
     /// The ticks for which the write in progress has lasted.
     pub fn write_ticks(&self) -> usize {
-        self.writes.current_ticks()
+        self.reporter.writes.current_ticks()
     }
 
     /// Returns the changes of the membership since the last call.
@@ -211,7 +211,7 @@ impl Witness {
 
     /// Counts a tick, in which these other members are connected.
     pub fn tick(&mut self, connected: BTreeSet<MemberId>) {
-        self.writes.tick();
+        self.reporter.tick();
         let (term, cluster) = (&mut self.term, &self.record.cluster);
         let present = cluster
             .voters()
@@ -313,6 +313,8 @@ impl Witness {
     /// [`Fault`]. No further message may be sent.
     pub fn step(&mut self, mut message: Message) -> Result<(), Fault> {
         use MessageType::*;
+        let is_voter = |id| self.record.cluster.voters().any(|it| it.id == id);
+        self.reporter.note(&message, is_voter);
         match message.msg_type() {
             MsgVote | MsgPreVote => self.vote(&message),
             // The sender learns the newer term.
@@ -412,13 +414,11 @@ impl Witness {
                 self.set_one_copy(has_one_copy);
             }
         }
-        let does_leader_compare = wire::compares_disks(&heartbeat);
         let mut response = Message {
             context: heartbeat.context,
             ..self.message(MessageType::MsgHeartbeatResp, heartbeat.from)
         };
-        let (voters, timeout) = (self.record.cluster.voters().count(), self.election_ticks);
-        if (self.writes).admits_response(&mut response, does_leader_compare, voters, timeout) {
+        if (self.reporter).complete(&mut response, self.record.cluster.voters().count()) {
             self.at_once.push(response);
         }
         self.release(acknowledged, false);

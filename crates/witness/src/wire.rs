@@ -49,25 +49,6 @@ pub(crate) fn decision_in(heartbeat: &Message) -> Option<bool> {
     (heartbeat.log_term == FOR_WITNESS).then_some(heartbeat.index != LogIndex::ZERO)
 }
 
-/// Marks the heartbeat of a leader that reads [`write_ticks`].
-pub fn offer_comparison(heartbeat: &mut Message) {
-    heartbeat.reject = true;
-}
-
-/// Whether the sender of this heartbeat reads [`write_ticks`].
-pub fn compares_disks(heartbeat: &Message) -> bool {
-    heartbeat.reject
-}
-
-pub(crate) fn state_write_ticks(response: &mut Message, ticks: usize) {
-    response.index = LogIndex(ticks as u64);
-}
-
-/// The duration of the recent writes of the member that has sent this heartbeat response.
-pub fn write_ticks(response: &Message) -> usize {
-    response.index.0.min(u32::MAX.into()) as usize
-}
-
 /// Empties all entries but those about the membership.
 pub fn drop_values(message: &mut Message) {
     replace_values(message, b"");

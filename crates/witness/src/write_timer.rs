@@ -1,10 +1,6 @@
-//! Measures the writes of a voter's log in ticks, and states the result in its heartbeat responses.
+//! Measures the writes of a voter's log in ticks.
 //!
 //! A paused process has no ticks, so its pause is not blamed on the disk.
-
-use ferrite_proto::raftpb::Message;
-
-use crate::wire;
 
 /// Follows the writes of one log. They end in order, and one sync may end several.
 #[derive(Debug, Clone, Default)]
@@ -12,8 +8,10 @@ pub struct WriteTimer {
     unfinished: usize,
     /// The ticks that have seen the oldest unfinished write at the disk.
     seen: usize,
-    /// The duration of the longest write with entries that has ended since the last tick.
-    ended: Option<usize>,
+    /// The duration of the longest write that has ended since the last tick.
+    ended_ticks: usize,
+    /// Whether one of those writes had entries.
+    had_entries: bool,
     recent: usize,
 }
 
@@ -25,16 +23,19 @@ impl WriteTimer {
 
     /// Notes the end of the oldest write. One without entries may have needed no sync, so it cannot show that the disk is quick.
     pub fn end(&mut self, has_entries: bool) {
-        if has_entries {
-            self.ended = self.ended.max(Some(self.current_ticks()));
-        }
+        self.ended_ticks = self.ended_ticks.max(self.current_ticks());
+        self.had_entries |= has_entries;
         (self.unfinished, self.seen) = (self.unfinished.saturating_sub(1), 0);
     }
 
     /// Counts a tick.
     pub fn tick(&mut self) {
         self.seen += usize::from(self.unfinished > 0);
-        self.recent = (self.ended.take().unwrap_or(self.recent)).max(self.current_ticks());
+        let ended_ticks = std::mem::take(&mut self.ended_ticks);
+        if std::mem::take(&mut self.had_entries) {
+            self.recent = ended_ticks;
+        }
+        self.recent = self.recent.max(self.current_ticks());
     }
 
     /// The whole ticks for which the write in progress has lasted.
@@ -46,25 +47,7 @@ impl WriteTimer {
     pub fn recent_ticks(&self) -> usize {
         self.recent
     }
-
-    /// States the recent duration in a heartbeat response, and returns whether the response may be sent.
-    ///
-    /// A leader that does not compare disks takes any response for a member that can commit. So a stalled member is silent towards it,
-    /// as a member of etcd is, if a quorum could do without both.
-    pub fn admits_response(
-        &self,
-        response: &mut Message,
-        does_leader_compare: bool,
-        voters: usize,
-        election_ticks: usize,
-    ) -> bool {
-        wire::state_write_ticks(response, self.recent);
-        does_leader_compare || voters <= SMALL_CLUSTER || self.current_ticks() < election_ticks
-    }
 }
-
-/// Up to this many voters, any two are a quorum. A leader with a sound disk that needs a stalled follower then has no better successor.
-pub const SMALL_CLUSTER: usize = 3;
 
 #[cfg(test)]
 mod tests {
@@ -74,7 +57,7 @@ mod tests {
         timer.begin(writes);
         (0..=ticks).for_each(|_| timer.tick());
         assert_eq!(timer.current_ticks(), ticks);
-        (0..writes).for_each(|_| timer.end(has_entries));
+        (1..=writes).for_each(|it| timer.end(has_entries && it == writes));
         timer.tick();
         assert_eq!(timer.current_ticks(), 0);
         timer.recent_ticks()

@@ -61,6 +61,8 @@ pub const TRANSFER_BURST: usize = 3;
 pub const TRANSFER_INTERVAL_TIMEOUTS: usize = 60;
 /// Most padding of one read with which a member tries its link before it asks for the leadership. Ten a second try 10 MB/s.
 pub const PROBE_BYTES_MAX: usize = 1 << 20;
+/// The padding is this multiple of what a leader sends. A link that is only just enough has no room for reads, retransmissions or a peak.
+pub const PROBE_MARGIN: usize = 2;
 /// Most padding of the first such read. It then doubles while the reads are quick, so that it delays the member's responses by less
 /// than an election timeout. The leader may need them for its quorum.
 pub const PROBE_BYTES_FIRST: usize = 1 << 10;

@@ -65,7 +65,8 @@ impl Worker for RaftThread {
         // Handle messages before the tick: after a pause, they may make an election unnecessary.
         // Missed ticks count as one.
         if now >= self.next_tick {
-            inputs.extend(self.begin_tick(now));
+            self.next_tick = (self.next_tick + self.tick).max(now + self.tick / 2);
+            inputs.push_back(Input::Tick);
         }
         if inputs.is_empty() {
             return;
@@ -138,15 +139,6 @@ impl RaftThread {
             stalled_before: false,
             refusals: Refusals::default(),
         }
-    }
-
-    /// Returns the inputs for a tick, and schedules the next one.
-    fn begin_tick(&mut self, now: Instant) -> [Input<ReadWaiter>; 2] {
-        self.next_tick = (self.next_tick + self.tick).max(now + self.tick / 2);
-        let core = self.stage.core();
-        let is_connected = |id| id == core.id() || self.transport.active_since(id).is_some();
-        let has_quorum = core.reached_by_quorum(|id| is_connected(id).then_some(1u64)) > 0;
-        [Input::QuorumConnected(has_quorum), Input::Tick]
     }
 
     /// Logs the beginning of a stall.

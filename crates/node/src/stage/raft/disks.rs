@@ -1,144 +1,140 @@
 //! What a member does about slow disks. A leader gives way if another leader could commit an election timeout sooner.
 //!
-//! A member with a stalled disk exchanges heartbeats, so raft's own check of the quorum does not notice it. Instead, each voter states the
-//! duration of its writes in its heartbeat responses, and the leader compares two quorums: the one that it has, and the best one that may exist.
+//! A member with a stalled disk exchanges heartbeats, so raft's own check of the quorum does not notice it. Instead, each follower
+//! adds a [`Report`] to its heartbeat responses, and the leader compares the quorum that it has with the one that each follower would have.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use ferrite_injected_bugs::rare_branch;
 use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_raft::StateRole;
-use ferrite_witness::{SMALL_CLUSTER, WriteTimer, wire};
+use ferrite_witness::{PATIENCE_TIMEOUTS, Report, Reporter};
 
 use super::RaftStage;
 
 /// What one member knows about its own disk and those of the others.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub(super) struct Disks {
-    pub(super) own: WriteTimer,
-    /// For a follower: whether the last heartbeat came from a leader that compares disks.
-    does_leader_compare: bool,
-    /// For a leader: the write ticks that each follower has stated. Those of etcd are 0, because it is silent while it writes.
-    stated: BTreeMap<MemberId, usize>,
-    /// For a leader: whether it has had a quick disk and a quorum of quick disks in its term.
-    was_quick: bool,
+    pub(super) own: Reporter,
+    /// For a leader: the last report of each follower.
+    reports: BTreeMap<MemberId, Report>,
     /// For a leader: the ticks that a write would gain under another leader. It rises by at most one each tick. When all disks have
     /// hung, the first ones to return therefore cause no election.
     gain: usize,
 }
 
+impl Disks {
+    pub(super) fn new(election_ticks: usize) -> Disks {
+        Disks {
+            own: Reporter::new(election_ticks),
+            reports: BTreeMap::new(),
+            gain: 0,
+        }
+    }
+}
+
 impl<R> RaftStage<R> {
     /// Whether one write to the log has lasted an election timeout.
     pub fn is_disk_stalled(&self) -> bool {
-        self.disks.own.current_ticks() >= self.params.election_ticks
+        self.disks.own.writes.current_ticks() >= self.params.election_ticks
     }
 
     /// Sees each message of another member.
-    pub(super) fn note_disk(&mut self, message: &Message) {
-        match message.msg_type() {
-            _ if message.term < self.raw.term() => {}
-            MessageType::MsgHeartbeat => {
-                self.disks.does_leader_compare = wire::compares_disks(message);
-            }
-            MessageType::MsgHeartbeatResp if self.raw.config().voters.contains(message.from) => {
-                (self.disks.stated).insert(message.from, wire::write_ticks(message));
-            }
-            _ => {}
+    pub(super) fn note_report(&mut self, message: &Message) {
+        let is_voter = |id| self.raw.config().voters.contains(id);
+        self.disks.own.note(message, is_voter);
+        if message.msg_type() == MessageType::MsgHeartbeatResp
+            && message.term == self.raw.term()
+            && is_voter(message.from)
+        {
+            (self.disks.reports).insert(message.from, Report::read(message));
         }
     }
 
     /// Sees each message that the core emits. Returns whether it may be sent.
-    pub(super) fn state_disk(&self, message: &mut Message) -> bool {
+    pub(super) fn add_report(&self, message: &mut Message) -> bool {
         match message.msg_type() {
-            MessageType::MsgHeartbeat => wire::offer_comparison(message),
+            MessageType::MsgHeartbeat => Report::request(message),
             MessageType::MsgHeartbeatResp => {
-                return self.disks.own.admits_response(
-                    message,
-                    self.disks.does_leader_compare,
-                    self.voter_count(),
-                    self.params.election_ticks,
-                );
+                let voters = self.raw.progress().filter(|(_, it)| !it.is_learner);
+                return self.disks.own.complete(message, voters.count());
             }
             _ => {}
         }
         true
     }
 
-    fn voter_count(&self) -> usize {
-        let voters = self.raw.progress().filter(|(_, it)| !it.is_learner);
-        voters.count()
+    /// For a leader: the report of a follower that it hears.
+    fn report_of(&self, id: MemberId) -> Option<Report> {
+        (self.disks.reports.get(&id).copied()).filter(|_| self.is_heard(id))
     }
 
-    /// For a leader: the write ticks of a follower that it hears.
-    fn stated_ticks(&self, id: MemberId) -> Option<usize> {
-        (self.disks.stated.get(&id).copied()).filter(|_| self.is_heard(id))
-    }
-
-    /// For a leader: whether a follower that it hears might need a stalled voter to be elected.
-    pub(super) fn may_election_stall(&self) -> bool {
-        let mut stated = (self.disks.stated.keys()).filter_map(|id| self.stated_ticks(*id));
-        self.voter_count() > SMALL_CLUSTER && stated.any(|it| it >= self.params.election_ticks)
-    }
-
-    /// The write ticks of the slowest member in the quickest quorum. A member without a value is in no quorum.
+    /// The write ticks of the slowest member in the quickest quorum. `of_unheard` gives those of a voter that can take part although
+    /// this leader does not hear it.
     fn quorum_ticks(
         &self,
-        own: Option<usize>,
-        of_follower: impl Fn(MemberId) -> Option<usize>,
+        own: usize,
+        of_unheard: impl Fn(MemberId) -> Option<usize>,
     ) -> Option<usize> {
         let speed: u64 = self.raw.reached_by_quorum(|id| {
-            let ticks = match id == self.params.id {
-                true => own,
-                false => of_follower(id),
+            let ticks = match self.report_of(id) {
+                _ if id == self.params.id => own,
+                Some(report) => report.write_ticks,
+                None => of_unheard(id)?,
             };
-            ticks.map(|ticks| u64::MAX - ticks as u64)
+            Some(u64::MAX - ticks as u64)
         });
         (speed > 0).then(|| (u64::MAX - speed) as usize)
     }
 
-    /// The write ticks of this leader, or of its quorum if that is slower. Its own clients wait for both.
-    fn present_ticks(&self, own: usize) -> Option<usize> {
-        let quorum = self.quorum_ticks(Some(own), |id| self.stated_ticks(id))?;
-        Some(quorum.max(own))
-    }
-
-    /// The write ticks of the best quorum that another leader may have.
+    /// The write ticks of the quickest quorum around a follower.
     ///
-    /// A voter that this leader does not hear may be dead, or only cut off from it. Only an election can tell, so that voter counts with the
-    /// cost of one. A leader that was elected with slow disks has seen the result, and tries again only after the interval of transfers.
-    fn possible_ticks(&self) -> Option<usize> {
-        let may_try = self.disks.was_quick || self.led_ticks() >= self.transfer_interval();
-        let unheard = may_try.then_some(self.params.election_ticks);
-        // This member can follow only one that it hears.
-        let heard = (self.disks.stated.keys()).filter_map(|id| self.stated_ticks(*id));
-        let own = heard.min().map(|it| it.max(self.disks.own.recent_ticks()));
-        self.quorum_ticks(own, |id| self.stated_ticks(id).or(unheard))
+    /// A voter that this leader does not hear may be dead, or only cut off from it. It counts if it asks that follower for its vote. A
+    /// follower of etcd does not tell, so the other reports stand in for its own. Where they cannot tell either, and for a witness, which
+    /// never asks, the voter counts only once the patience has ended.
+    fn ticks_around(&self, follower: MemberId) -> Option<usize> {
+        let report = self.report_of(follower)?;
+        let is_witness = |id: &MemberId| self.witnesses.ids.contains(id);
+        let mut unheard = self.raw.config().voters.ids();
+        unheard.retain(|id| *id != self.params.id && !self.is_heard(*id) && !is_witness(id));
+        let unknown = (PATIENCE_TIMEOUTS - 1) * self.params.election_ticks;
+        let others = (self.disks.reports.keys()).filter_map(|id| self.report_of(*id)?.candidates);
+        let candidates = report.candidates.or(others.max()).unwrap_or(0);
+        let of_unheard = |id| match unheard.iter().take(candidates).any(|it| *it == id) {
+            true => Some(0),
+            false => (report.candidates.is_none() || is_witness(&id)).then_some(unknown),
+        };
+        let quorum = self.quorum_ticks(self.disks.own.writes.recent_ticks(), of_unheard)?;
+        Some(quorum.max(report.write_ticks))
     }
 
-    /// Of the current followers with data whose writes take at most `ticks`, the one with the highest priority, and then the longest log.
-    fn successor_within(&self, ticks: usize) -> Option<MemberId> {
+    /// Of the current followers with data that would commit in fewer `ticks`, the best one. Within an election timeout, the priority
+    /// decides, and then the longest log.
+    fn successor_below(&self, ticks: usize) -> Option<MemberId> {
         let matched = |id| (self.raw.progress().find(|it| it.0 == id)).map(|it| it.1.matched);
-        let quick = (self.successors())
-            .filter(|(_, id)| self.stated_ticks(*id).is_some_and(|it| it <= ticks));
-        let best = quick.max_by_key(|&(priority, id)| (priority, matched(id)));
-        best.map(|(_, id)| id)
+        let ranks = self.successors().filter_map(|(priority, id)| {
+            let around = self.ticks_around(id).filter(|it| *it < ticks)?;
+            let speed = Reverse(around / self.params.election_ticks);
+            Some((speed, priority, matched(id), id))
+        });
+        ranks.max().map(|(.., id)| id)
     }
 
     /// Counts a tick of a leader, and transfers the leadership when that gains an election timeout. Returns whether the leader must
     /// step down, because it has no successor, or because the transfer takes another election timeout.
     fn compare_quorums(&mut self) -> bool {
-        let (own, election_ticks) = (&self.disks.own, self.params.election_ticks);
-        let (current, recent) = (own.current_ticks(), own.recent_ticks());
-        let is_quick = (self.present_ticks(recent)).is_some_and(|it| it < election_ticks);
-        self.disks.was_quick |= is_quick;
-        let present = self.present_ticks(current).unwrap_or(current);
-        let possible = self.possible_ticks().unwrap_or(usize::MAX);
-        let successor = self.successor_within(possible);
-        // While writes have one copy, the witness refuses its vote to a member that is not current.
-        let difference = match successor.is_none() && self.witnesses.has_one_copy {
-            true => 0,
-            false => present.saturating_sub(possible),
+        let election_ticks = self.params.election_ticks;
+        // The leader's own clients wait for its disk, also if its quorum does not.
+        let own = self.disks.own.writes.current_ticks();
+        let present = self.quorum_ticks(own, |_| None).unwrap_or(0).max(own);
+        let successor = self.successor_below(present);
+        let around = (self.disks.reports.keys()).filter_map(|id| self.ticks_around(*id));
+        let difference = match around.min() {
+            // While writes have one copy, the witness refuses its vote to a member that is not current.
+            _ if successor.is_none() && self.witnesses.has_one_copy => 0,
+            best => present.saturating_sub(best.unwrap_or(usize::MAX)),
         };
         let before = self.disks.gain;
         self.disks.gain = difference.min(before + 1);
@@ -162,8 +158,8 @@ impl<R> RaftStage<R> {
         if self.raw.is_leader() {
             return self.compare_quorums();
         }
-        self.disks.stated.clear();
-        (self.disks.was_quick, self.disks.gain) = (false, 0);
+        self.disks.reports.clear();
+        self.disks.gain = 0;
         // A candidate waits for the sync of its vote.
         self.is_disk_stalled() && self.raw.basic_status().soft_state.state == StateRole::Follower
     }

@@ -14,6 +14,7 @@ mod priority;
 mod proposals;
 mod reads;
 mod succession;
+mod trial;
 mod unconfirmed;
 mod unsent;
 mod witness;
@@ -158,8 +159,6 @@ pub enum Input<R> {
     },
     /// Whether a recovery has replaced the cluster of this member.
     Replaced(bool),
-    /// Whether this member is connected to enough voters to be elected.
-    QuorumConnected(bool),
     /// One tick has passed.
     Tick,
     /// Advance the election clock by this many ticks. Used at start.
@@ -319,11 +318,11 @@ impl<R> RaftStage<R> {
         RaftStage {
             raw,
             early_votes: EarlyVotes::new(params.election_ticks),
+            disks: Disks::new(params.election_ticks),
             params,
             last_hard_state: hard_state,
             addresses: None,
             priorities: Priorities::default(),
-            disks: Disks::default(),
             witnesses: Witnesses::default(),
             deferred: None,
             changes,
@@ -386,7 +385,7 @@ impl<R> RaftStage<R> {
             effects.log_fault = Some(fault.clone());
             effects.send.clear();
         }
-        self.disks.own.begin(effects.persist.len());
+        self.disks.own.writes.begin(effects.persist.len());
         self.refresh_leadership();
         effects
     }
@@ -457,7 +456,7 @@ impl<R> RaftStage<R> {
                 ));
             }
             Input::Peer(message) => {
-                self.note_disk(&message);
+                self.note_report(&message);
                 if self.note_witness(&message)
                     && self.note_priority(&message)
                     && self.early_votes.admits(&message)
@@ -533,7 +532,6 @@ impl<R> RaftStage<R> {
                 self.raw.report_snapshot(id, status);
                 self.catch_up.end_transfer(id);
             }
-            Input::QuorumConnected(is_connected) => self.priorities.lacks_quorum = !is_connected,
             Input::Tick => self.tick(effects),
             Input::AdvanceTicks(ticks) => {
                 for _ in 0..ticks {
@@ -557,7 +555,7 @@ impl<R> RaftStage<R> {
     }
 
     fn persisted(&mut self, done: Persisted, effects: &mut Effects<R>) {
-        self.disks.own.end(!done.entries.is_empty());
+        self.disks.own.writes.end(!done.entries.is_empty());
         // A stall has ended, and the acknowledgement of this write may complete a transfer before the next tick.
         self.raw.set_campaign_allowed(!self.is_replaced);
         if let Some(hard_state) = done.hard_state {
@@ -616,7 +614,7 @@ impl<R> RaftStage<R> {
     }
 
     fn tick(&mut self, effects: &mut Effects<R>) {
-        self.tick_priority();
+        self.tick_priority(effects);
         self.tick_witness();
         self.tick_leadership();
         self.tick_proposals(effects);
@@ -648,7 +646,7 @@ impl<R> RaftStage<R> {
         // So its requests wait for the job with its own vote, which follows them in this list.
         let mut vote_requests = Vec::new();
         for mut message in ready.messages {
-            if !self.state_disk(&mut message) {
+            if !self.add_report(&mut message) {
                 continue;
             }
             self.early_votes.mark(&mut message);

@@ -4,16 +4,18 @@
 
 use std::collections::BTreeMap;
 
-use ferrite_proto::raftpb::{Message, MessageType};
+use ferrite_proto::raftpb::{Entry, Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::StateRole;
 use ferrite_witness::stall_ticks;
+use prost::Message as _;
 
-use super::RaftStage;
+use super::reads::context_bytes;
+use super::trial::{Progress, Trial};
+use super::{Effects, RaftStage};
 use crate::config::LEADER_PRIORITY_DEFAULT;
 use crate::pacing::constants::{
-    PROBE_BYTES_FIRST, PROBE_BYTES_MAX, TRANSFER_AFTER_TIMEOUTS, TRANSFER_BURST,
-    TRANSFER_INTERVAL_TIMEOUTS,
+    TRANSFER_AFTER_TIMEOUTS, TRANSFER_BURST, TRANSFER_INTERVAL_TIMEOUTS,
 };
 
 /// Encodes and decodes a priority, so that the default is an absent field.
@@ -42,33 +44,6 @@ impl Standing {
     }
 }
 
-/// A read with which a follower finds out whether it is current. Behind a congested link, the commit index in appends is as late as
-/// their entries.
-///
-/// A link that carries a follower's traffic may be too slow for a leader's. So after an election timeout, the reads are padded with the bytes
-/// that the member would have sent as the leader, and it asks for the leadership only when it has sent all of them.
-#[derive(Debug, Clone, Copy)]
-struct Probe {
-    context: u64,
-    ticks: usize,
-    /// The leader's commit index, once it has answered.
-    committed: Option<LogIndex>,
-    /// The padding that it may have.
-    bytes_max: usize,
-    /// Whether some padding is left for the next one.
-    is_short: bool,
-}
-
-/// The state of a follower's probes after a tick.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Trial {
-    Running,
-    /// A probe has ended in time, and has left no padding for the next one.
-    AllSent,
-    /// The follower has not applied in time what the leader had committed.
-    Failed,
-}
-
 /// What one member knows about priorities.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Priorities {
@@ -84,13 +59,7 @@ pub(super) struct Priorities {
     /// The last leader that this member has followed.
     followed: MemberId,
     /// For a follower that wants to lead.
-    probe: Option<Probe>,
-    /// The bytes that it would have sent as the leader since its first probe, less the padding so far.
-    unsent_bytes: usize,
-    /// Whether it is connected to too few voters to be elected.
-    pub(super) lacks_quorum: bool,
-    /// The padding of the probe that is about to be sent.
-    padding_bytes: usize,
+    pub(super) trial: Trial,
     /// For a leader: its commit index at the beginning of this period, and that of the period before.
     committed: [LogIndex; 2],
     /// The tick until which this member states the priority 0, because it has given the leadership up.
@@ -101,8 +70,7 @@ pub(super) struct Priorities {
 
 impl Priorities {
     fn end_trial(&mut self) {
-        (self.own.steady_ticks, self.probe) = (0, None);
-        (self.unsent_bytes, self.padding_bytes) = (0, 0);
+        (self.own.steady_ticks, self.trial) = (0, Trial::default());
     }
 }
 
@@ -117,7 +85,7 @@ impl<R> RaftStage<R> {
         self.priorities.end_trial();
     }
 
-    pub(super) fn transfer_interval(&self) -> usize {
+    fn transfer_interval(&self) -> usize {
         TRANSFER_INTERVAL_TIMEOUTS * self.params.election_ticks
     }
 
@@ -157,13 +125,9 @@ impl<R> RaftStage<R> {
         let (state, heard_ticks) = (&mut self.priorities, self.params.election_ticks.div_ceil(2));
         match message.msg_type() {
             _ if message.term < self.raw.term() => {}
-            MessageType::MsgApp if state.probe.is_some() => {
-                let members = self.raw.progress().count();
-                let receivers = members.saturating_sub(1 + self.witnesses.ids.len());
-                let bytes: usize = message.entries.iter().map(|it| it.data.len()).sum();
-                state.unsent_bytes += bytes * receivers;
-            }
+            MessageType::MsgApp => state.trial.note_received(|| message.encoded_len()),
             MessageType::MsgHeartbeat => {
+                state.trial.note_received(|| message.encoded_len());
                 (state.own.code, state.own.heard_ticks, state.best_code) =
                     (message.log_term.0, heard_ticks, message.index.0)
             }
@@ -173,7 +137,6 @@ impl<R> RaftStage<R> {
             }
             MessageType::MsgTransferLeader if self.raw.is_leader() => {
                 if self.is_transferring()
-                    || self.may_election_stall()
                     || self.successors().all(|(_, id)| id != message.from)
                     || !self.is_within_rate(message.from)
                 {
@@ -189,9 +152,8 @@ impl<R> RaftStage<R> {
     /// Sees each message that the core emits.
     pub(super) fn state_priority(&mut self, message: &mut Message) {
         match message.msg_type() {
-            MessageType::MsgReadIndex if self.priorities.padding_bytes > 0 => {
-                message.context = vec![0; std::mem::take(&mut self.priorities.padding_bytes)].into()
-            }
+            // The padding of another member's trial has done its work.
+            MessageType::MsgReadIndex => message.context.clear(),
             MessageType::MsgHeartbeat => {
                 message.log_term = Term(code(self.params.priority));
                 message.index = self
@@ -233,11 +195,6 @@ impl<R> RaftStage<R> {
         (self.priorities.followers.get(&id)).is_some_and(|it| it.heard_ticks > 0)
     }
 
-    /// The ticks for which this member has led.
-    pub(super) fn led_ticks(&self) -> usize {
-        self.priorities.led_ticks
-    }
-
     /// Whether a witness leaves only this member to succeed the last leader.
     fn is_only_successor(&self) -> bool {
         let is_out = |id: &MemberId| {
@@ -257,7 +214,7 @@ impl<R> RaftStage<R> {
         }
     }
 
-    pub(super) fn tick_priority(&mut self) {
+    pub(super) fn tick_priority(&mut self, effects: &mut Effects<R>) {
         let (status, election_ticks) = (self.raw.basic_status(), self.params.election_ticks);
         let state = &mut self.priorities;
         state.now += 1;
@@ -285,66 +242,53 @@ impl<R> RaftStage<R> {
         }
         let wants_to_lead = is_preferred
             && self.knows_leader()
-            && !self.priorities.lacks_quorum
             && self.raw.config().voters.contains(id)
-            && (self.is_trying_link() || self.is_within_rate(id));
-        let progress = wants_to_lead.then(|| self.tick_probe(status.applied));
-        let is_current = progress.is_some_and(|it| it != Trial::Failed);
-        self.priorities.own.tick(is_current);
+            && (self.priorities.own.steady_ticks >= election_ticks || self.is_within_rate(id));
+        match wants_to_lead {
+            true => self.tick_trial(status.applied, effects),
+            false => self.priorities.end_trial(),
+        }
+    }
+
+    /// Asks for the leadership when the trial has lasted long enough, and has sent all of its padding.
+    fn tick_trial(&mut self, applied: LogIndex, effects: &mut Effects<R>) {
+        let (id, election_ticks) = (self.params.id, self.params.election_ticks);
+        let voters = &self.raw.config().voters.ids() - &self.witnesses.ids;
+        let others = voters.into_iter().filter(|it| *it != id);
+        let progress = self.priorities.trial.tick(others, applied, election_ticks);
+        self.priorities.own.tick(progress != Progress::Failed);
         let ticks = self.priorities.own.steady_ticks;
         // Each attempt counts, also one that fails. The padding delays this member's messages, and a leader of etcd takes no writes
         // during a transfer.
         if ticks == election_ticks {
             self.count_transfer(id);
         }
-        let asks = ticks >= self.steady_ticks() && progress == Some(Trial::AllSent);
+        let asks = ticks >= self.steady_ticks() && progress == Progress::AllSent;
         if asks {
             self.raw.transfer_leader(id);
         }
-        if asks || !is_current || ticks >= 2 * self.steady_ticks() {
-            self.priorities.end_trial();
+        if asks || ticks == 0 || ticks >= 2 * self.steady_ticks() {
+            return self.priorities.end_trial();
         }
-    }
-
-    fn is_trying_link(&self) -> bool {
-        self.priorities.own.steady_ticks >= self.params.election_ticks
-    }
-
-    /// Keeps one probe under way.
-    fn tick_probe(&mut self, applied: LogIndex) -> Trial {
-        let quick_ticks = stall_ticks(self.params.election_ticks);
-        let (progress, bytes_max) = match &mut self.priorities.probe {
-            Some(probe) if probe.committed.is_none_or(|index| applied < index) => {
-                probe.ticks += 1;
-                return match probe.ticks < 2 * quick_ticks {
-                    true => Trial::Running,
-                    false => Trial::Failed,
-                };
-            }
-            Some(probe) if !probe.is_short => (Trial::AllSent, probe.bytes_max),
-            Some(probe) if probe.ticks < quick_ticks => (Trial::Running, 2 * probe.bytes_max),
-            Some(probe) => (Trial::Running, probe.bytes_max),
-            None => (Trial::Running, PROBE_BYTES_FIRST),
+        let next_context = || {
+            self.read_context = self.read_context.wrapping_add(1);
+            self.read_context
         };
-        let (is_padded, context) = (self.is_trying_link(), self.request_read_index());
-        let (state, bytes_max) = (&mut self.priorities, bytes_max.min(PROBE_BYTES_MAX));
-        state.padding_bytes = usize::from(is_padded) * state.unsent_bytes.min(bytes_max);
-        state.unsent_bytes -= state.padding_bytes;
-        state.probe = Some(Probe {
-            context,
-            ticks: 0,
-            committed: None,
-            bytes_max,
-            is_short: is_padded && state.unsent_bytes > 0,
-        });
-        progress
-    }
-
-    /// Sees each response to a read of this run.
-    pub(super) fn note_read(&mut self, context: u64, index: LogIndex) {
-        let probe = self.priorities.probe.as_mut();
-        if let Some(probe) = probe.filter(|probe| probe.context <= context) {
-            probe.committed.get_or_insert(index);
+        for probe in (self.priorities.trial).next_probes(ticks >= election_ticks, next_context) {
+            // It has no term, because etcd ends if it must forward a message that has one.
+            let mut message = Message {
+                msg_type: MessageType::MsgReadIndex as i32,
+                from: id,
+                to: probe.through,
+                entries: vec![Entry {
+                    data: context_bytes(probe.context),
+                    ..Entry::default()
+                }],
+                context: vec![0; probe.padding_bytes].into(),
+                ..Message::default()
+            };
+            self.note_output(&mut message);
+            effects.send.push(message);
         }
     }
 

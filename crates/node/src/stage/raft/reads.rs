@@ -32,7 +32,7 @@ impl<R> RaftStage<R> {
 
     /// Each request has a new context, also a repeated one. A leader of etcd up to 3.6 matches acknowledgements by their
     /// context: an old one would confirm the repetition, and every read that the leader has queued before it.
-    pub(super) fn request_read_index(&mut self) -> u64 {
+    fn request_read_index(&mut self) -> u64 {
         self.read_context = self.read_context.wrapping_add(1);
         self.raw.read_index(context_bytes(self.read_context));
         self.read_context
@@ -52,7 +52,7 @@ impl<R> RaftStage<R> {
         if !own && !injected_bug!("confirm-by-any-answer") {
             return;
         }
-        self.note_read(context, index);
+        self.priorities.trial.note_read(context, index);
         // A confirmed round also confirms every earlier round, whose reads arrived before it began.
         while self
             .rounds
@@ -108,6 +108,6 @@ impl<R> RaftStage<R> {
 }
 
 /// Encodes a read-index context as 8 bytes, little-endian, as an etcd 3.7 leader decodes it.
-fn context_bytes(context: u64) -> Bytes {
+pub(super) fn context_bytes(context: u64) -> Bytes {
     Bytes::copy_from_slice(&context.to_le_bytes())
 }

@@ -10,7 +10,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
+use super::lagging_stages::with_failpoints;
 use super::two_sites::{has_copies, third_voter, two_sites};
+use crate::durability::failpoints;
 use crate::limits::fairness::patient;
 use crate::support::wire;
 use crate::{beside_others, put};
@@ -130,19 +132,44 @@ async fn a_preferred_member_behind_a_slow_link_does_not_ask_for_the_leadership()
 
 async fn stays_a_follower(burst: u64) {
     let mut ports = Ports::default();
-    let builder = Cluster::builder().members(3);
-    let builder = builder.extra_args_at(0, &["--leader-priority=2"]);
+    let builder = with_failpoints(3).extra_args_at(0, &["--leader-priority=2"]);
     let (cluster, slow) = start(builder, &mut ports).await;
     slow.store(ALL, Ordering::Relaxed);
     cluster.move_leader(1).await;
-    // The leader needs the preferred member for each commit.
-    cluster.member(2).kill9();
+    // The leader needs the preferred member for each commit, and the third member passes reads on.
+    let third = failpoints::address(cluster.member(2)).await;
+    failpoints::set(&third, "walBeforeSync", r#"sleep("10m")"#);
     write_in_bursts(&cluster, 1, burst).await;
     assert_eq!(cluster.leader().await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
 async fn a_preferred_member_that_can_follow_but_not_lead_does_not_ask_for_the_leadership() {
     let _turn = beside_others().await;
     tokio::join!(stays_a_follower(1), stays_a_follower(25));
+}
+
+async fn waits_for_its_link_to_the_other_follower(kind: ServerKind) {
+    let mut ports = Ports::default();
+    let builder = Cluster::builder().kinds(&[Ferrite, kind, kind]);
+    let (cluster, slow) = start(
+        builder.extra_args_at(0, &["--leader-priority=2"]),
+        &mut ports,
+    )
+    .await;
+    slow.store(third_voter(&cluster, "m2").await.id, Ordering::Relaxed);
+    cluster.move_leader(1).await;
+    write_faster_than_the_link(&cluster, 2).await;
+    assert_eq!(cluster.leader().await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_preferred_member_with_a_slow_link_to_another_follower_does_not_ask_for_the_leadership() {
+    let _turn = beside_others().await;
+    tokio::join!(
+        waits_for_its_link_to_the_other_follower(Ferrite),
+        waits_for_its_link_to_the_other_follower(Etcd)
+    );
 }

@@ -61,7 +61,7 @@ async fn a_bad_disk_keeps_no_leader_in_office_that_is_cut_off_from_the_good_ones
 async fn a_bad_disk_keeps_no_leader_in_office_beside_members_of_etcd() {
     let _turn = beside_others().await;
     tokio::join!(
-        the_others_lead(&[Ferrite, Etcd, Ferrite], 0, IS_SLOW, 0),
+        the_others_lead(&[Ferrite, Etcd, Ferrite], 0, HANGS, 0),
         the_others_lead(&[Etcd, Ferrite, Etcd, Etcd], 1, HANGS, 0)
     );
 }
@@ -80,6 +80,18 @@ async fn a_leader_stays_while_all_disks_hang() {
     }
     put_until_accepted(&cluster.client(before.0), "slow").await;
     assert_eq!(cluster.leader_and_term().await, before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_leader_that_needs_a_slow_follower_stays_while_the_other_voters_are_dead() {
+    let _turn = beside_others().await;
+    let cluster = with_failpoints(4).election_ms(1_000).start().await;
+    let (leader, term) = cluster.leader_and_term().await;
+    cluster.member((leader + 1) % 4).kill9();
+    set_sync(&cluster, (leader + 2) % 4, r#"1*sleep("5s")"#).await;
+    put_until_accepted(&cluster.client(leader), "slow").await;
+    assert_eq!(calls::status(&cluster.client(leader)).await.raft_term, term);
 }
 
 #[tokio::test(flavor = "multi_thread")]

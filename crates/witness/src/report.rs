@@ -1,0 +1,141 @@
+//! What a follower tells its leader in each heartbeat response, so that the leader can tell whether another one would commit sooner.
+
+use std::collections::BTreeMap;
+
+use ferrite_proto::raftpb::{Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId, Term};
+
+use crate::write_timer::WriteTimer;
+
+/// Election timeouts that a write may take while nothing shows that a quicker quorum exists. By default that is the request timeout. An
+/// election without such a quorum may never end, so it is tried only when no client's write can succeed anyway.
+pub const PATIENCE_TIMEOUTS: usize = 7;
+
+/// Up to this many voters, any two are a quorum. A leader with a sound disk that needs a slow follower then has no better successor.
+const SMALL_CLUSTER: usize = 3;
+
+/// The content of one heartbeat response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Report {
+    /// [`WriteTimer::recent_ticks`]. It is 0 from etcd, which is silent while it writes.
+    pub write_ticks: usize,
+    /// The number of voters that ask this follower for its vote. They live, and do not hear the leader. etcd and Ferrite 0.3.0 do not tell.
+    pub candidates: Option<usize>,
+}
+
+impl Report {
+    /// Marks the heartbeat of a leader that reads reports.
+    pub fn request(heartbeat: &mut Message) {
+        heartbeat.reject = true;
+    }
+
+    /// Reads a heartbeat response.
+    pub fn read(response: &Message) -> Report {
+        let number = |field: LogIndex| field.0.min(u32::MAX.into()) as usize;
+        Report {
+            write_ticks: number(response.index),
+            candidates: number(response.reject_hint).checked_sub(1),
+        }
+    }
+
+    /// Adds this report to a heartbeat response.
+    pub fn write(self, response: &mut Message) {
+        response.index = LogIndex(self.write_ticks as u64);
+        response.reject_hint = LogIndex(self.candidates.map_or(0, |it| it as u64 + 1));
+    }
+}
+
+/// Collects the reports of one member.
+#[derive(Debug, Clone)]
+pub struct Reporter {
+    /// The writes of its log.
+    pub writes: WriteTimer,
+    election_ticks: usize,
+    /// The voters that have asked for a vote, each with the ticks until it must have asked again.
+    candidates: BTreeMap<MemberId, usize>,
+    /// The term of the newest heartbeat.
+    term: Term,
+    does_leader_read: bool,
+}
+
+impl Reporter {
+    /// Starts without a leader.
+    pub fn new(election_ticks: usize) -> Reporter {
+        Reporter {
+            writes: WriteTimer::default(),
+            election_ticks,
+            candidates: BTreeMap::new(),
+            term: Term::ZERO,
+            does_leader_read: false,
+        }
+    }
+
+    /// Sees each message of another member.
+    pub fn note(&mut self, message: &Message, is_voter: impl Fn(MemberId) -> bool) {
+        match message.msg_type() {
+            MessageType::MsgPreVote | MessageType::MsgVote if is_voter(message.from) => {
+                (self.candidates).insert(message.from, 2 * self.election_ticks + 1);
+            }
+            MessageType::MsgHeartbeat if message.term > self.term => {
+                // They have asked in the election of this leader.
+                self.candidates.clear();
+                (self.term, self.does_leader_read) = (message.term, message.reject);
+            }
+            _ => {}
+        }
+    }
+
+    /// Counts a tick.
+    pub fn tick(&mut self) {
+        self.writes.tick();
+        self.candidates.values_mut().for_each(|ticks| *ticks -= 1);
+        self.candidates.retain(|_, ticks| *ticks > 0);
+    }
+
+    /// Adds the report to a heartbeat response, and returns whether the response may be sent. A leader that reads no reports takes each
+    /// response for a member that can commit. So a slow member gives way in its place, and is silent while it writes, as etcd always is.
+    pub fn complete(&self, response: &mut Message, voters: usize) -> bool {
+        let report = Report {
+            write_ticks: self.writes.recent_ticks(),
+            candidates: Some(self.candidates.len()),
+        };
+        report.write(response);
+        let timeouts = match voters > SMALL_CLUSTER && !self.candidates.is_empty() {
+            true => 1,
+            false => PATIENCE_TIMEOUTS,
+        };
+        let is_too_slow = report.write_ticks >= timeouts * self.election_ticks;
+        self.does_leader_read || !is_too_slow || self.writes.current_ticks() == 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn note(reporter: &mut Reporter, kind: MessageType, from: u64, term: u64) -> Option<usize> {
+        let mut message = Message {
+            msg_type: kind as i32,
+            from: MemberId(from),
+            term: Term(term),
+            ..Message::default()
+        };
+        reporter.note(&message, |id| id != MemberId(9));
+        reporter.complete(&mut message, 3);
+        Report::read(&message).candidates
+    }
+
+    #[test]
+    fn a_candidate_counts_until_it_stops_asking_or_an_election_ends() {
+        use MessageType::{MsgHeartbeat, MsgPreVote, MsgVote};
+        let mut reporter = Reporter::new(10);
+        assert_eq!(note(&mut reporter, MsgVote, 1, 2), Some(1));
+        assert_eq!(note(&mut reporter, MsgHeartbeat, 1, 2), Some(0));
+        assert_eq!(note(&mut reporter, MsgPreVote, 9, 3), Some(0));
+        assert_eq!(note(&mut reporter, MsgPreVote, 3, 3), Some(1));
+        (0..20).for_each(|_| reporter.tick());
+        assert_eq!(note(&mut reporter, MsgPreVote, 4, 3), Some(2));
+        reporter.tick();
+        assert_eq!(note(&mut reporter, MsgHeartbeat, 1, 2), Some(1));
+    }
+}
