@@ -23,7 +23,7 @@ const READ_BYTES: usize = 256 * 1024;
 /// Number of the types of entries.
 const ENTRY_TYPES: u64 = 3;
 
-/// The part that is malformed if the last segment has lost its first records.
+/// The part that is malformed if a segment has lost its first records.
 pub(crate) const SEGMENT: &str = "segment";
 
 /// The contents of a log after a snapshot.
@@ -180,7 +180,7 @@ struct Segment {
     file: Box<dyn LogFile>,
     len: u64,
     last: bool,
-    /// Whether its metadata record was read. A segment gets its name after that record is synced, so no crash ends it earlier.
+    /// Whether a record has followed its checksum. A segment gets its name after its metadata record is synced, so no crash ends it earlier.
     has_header: Cell<bool>,
     block: Vec<u8>,
     block_at: u64,
@@ -221,6 +221,23 @@ impl Segment {
         let start = (offset - self.block_at) as usize;
         let end = (start + len).min(self.block.len());
         &self.block[start..end]
+    }
+
+    /// Reads the length field at `offset`. It is 0 at the end of the file.
+    fn length_field(&mut self, offset: u64) -> Result<u64, Error> {
+        let left = self.len.saturating_sub(offset);
+        let found = match left {
+            0 => return Ok(0),
+            _ if left < FRAME_BYTES as u64 => left,
+            _ => {
+                let bytes = self.bytes(offset, FRAME_BYTES)?;
+                match bytes.try_into() {
+                    Ok(field) => return Ok(u64::from_le_bytes(field)),
+                    Err(_) => bytes.len() as u64,
+                }
+            }
+        };
+        Err(self.cut_short(offset, FRAME_BYTES as u64, found))
     }
 
     /// Fails if the frame at `offset`, which seems to end the log, is followed by a whole record of another length. A crash
@@ -355,29 +372,17 @@ impl LogReader {
             let Some(segment) = &mut self.current else {
                 return Ok(None);
             };
-            let left = segment.len.saturating_sub(self.good);
-            let mut field = [0; FRAME_BYTES];
-            if left > 0 {
-                if left < FRAME_BYTES as u64 {
-                    return Err(segment.cut_short(self.good, FRAME_BYTES as u64, left));
-                }
-                let bytes = segment.bytes(self.good, FRAME_BYTES)?;
-                let short = bytes.len();
-                match bytes.try_into() {
-                    Ok(bytes) => field = bytes,
-                    Err(_) => {
-                        return Err(segment.cut_short(self.good, FRAME_BYTES as u64, short as u64));
-                    }
-                }
-            }
-            if u64::from_le_bytes(field) != 0 {
-                break u64::from_le_bytes(field);
+            let field = segment.length_field(self.good)?;
+            if field != 0 {
+                break field;
             }
             if segment.last {
                 segment.check_last_frame(self.good, 0, self.crc)?;
-                if !segment.has_header.get() {
-                    return Err(segment.lost_header(self.good));
-                }
+            }
+            if !segment.has_header.get() {
+                return Err(segment.lost_header(self.good));
+            }
+            if segment.last {
                 // Keep the segment: appending continues at this position.
                 return Ok(None);
             }
@@ -446,7 +451,7 @@ impl LogReader {
                 });
             }
         };
-        if record.kind == record::METADATA {
+        if record.kind != record::CRC {
             segment.has_header.set(true);
         }
         self.crc = crc;

@@ -73,6 +73,8 @@ impl<'a> Source<'a> {
         for (commit, found) in candidates {
             match Source::open(file, commit, found, log) {
                 Ok(source) => return Ok(source),
+                // An earlier commit and this log would lack writes that this commit has.
+                Err(error @ SalvageError::Log { .. }) => return Err(refusal.unwrap_or(error)),
                 Err(error) => refusal = refusal.or(Some(error)),
             }
         }
