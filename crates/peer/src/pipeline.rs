@@ -179,6 +179,10 @@ async fn post(peer: &Peer, mut conn: Conn, url: &PeerUrl, item: Queued) -> Resul
         url: url.to_string(),
         limit: POST_TIMEOUT,
     })??;
-    check_answer(peer, url, "/raft", &reply)?;
+    // etcd refuses a request of a removed member also if another member has passed it on.
+    let is_forwarded = item.msg.from != peer.core.config.member_id;
+    if !(is_forwarded && reply.status == StatusCode::FORBIDDEN) {
+        check_answer(peer, url, "/raft", &reply)?;
+    }
     Ok(conn)
 }

@@ -444,8 +444,15 @@ impl Server {
             }
         };
         add(&self.transport.counters(msg.from).received_bytes, len);
+        let sender = parse_hex(headers::text(&parts.headers, SERVER_FROM));
+        let is_forwarded = matches!(
+            msg.msg_type(),
+            MessageType::MsgReadIndex | MessageType::MsgTransferLeader
+        ) && sender != Some(msg.from);
         match receive(core, msg) {
             Ok(()) => no_content(),
+            // The member that has passed the request on would take the refusal for its own removal.
+            Err(Rejected::Removed) if is_forwarded => no_content(),
             Err(rejected) => forbidden(rejected).unwrap_or_else(|| {
                 tracing::warn!(
                     "local-member-id" = self.local(),
