@@ -11,7 +11,7 @@ use http::StatusCode;
 use tokio::sync::oneshot;
 
 use super::Node;
-use super::renewals::{BATCH_PATH, PROMPT_QUERY, Renewal};
+use super::renewals::{BATCH_PATH, Patience, Renewal};
 use crate::error::Error;
 
 /// Most requests of one lane in flight. Renewals that arrive meanwhile share the next one.
@@ -141,11 +141,12 @@ impl Node {
             return None;
         }
         let length = ids.len();
-        let target = match lane {
-            Lane::Prompt => &format!("{BATCH_PATH}?{PROMPT_QUERY}"),
-            Lane::Patient => BATCH_PATH,
+        let patience = match lane {
+            Lane::Prompt => Patience::None,
+            Lane::Patient => Patience::Full,
         };
-        let request = self.forward(leader, Purpose::Renewal, target, ids);
+        let target = format!("{BATCH_PATH}?{}", patience.query());
+        let request = self.forward(leader, Purpose::Renewal, &target, ids);
         let reply = self.while_led_by(leader, request).await??;
         if reply.status == StatusCode::OK && reply.body.len() == length {
             return decode(&reply.body);
@@ -157,15 +158,14 @@ impl Node {
         None
     }
 
-    /// Answers a batch of another member, which considers this member the leader. Returns `None` for a malformed one. Unless
-    /// it `may_wait` for the apply stage, this member leaves such renewals undecided.
+    /// Answers a batch of another member, which considers this member the leader. Returns `None` for a malformed one.
     ///
     /// # Errors
     /// As for [`Node::renew_lease_for_peer`].
     pub async fn renew_batch_for_peer(
         &self,
         body: &[u8],
-        may_wait: bool,
+        patience: Patience,
     ) -> Result<Option<Bytes>, Error> {
         let Some(ids) = decode(body) else {
             return Ok(None);
@@ -173,7 +173,7 @@ impl Node {
         let mut renewals: Vec<_> = ids.into_iter().map(Renewal::new).collect();
         self.prepare_for_peer().await?;
         // The other leases of the batch must not wait for the revocation of an expired one, nor fail with an unknown one.
-        match self.renew_unexpired(&mut renewals, may_wait).await {
+        match self.renew_unexpired(&mut renewals, patience).await {
             Ok(_) | Err(Error::AppliedIndexTimeout) => {}
             Err(error) => return Err(error),
         }

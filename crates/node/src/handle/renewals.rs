@@ -29,8 +29,6 @@ use crate::state::leases::RenewalOutcome;
 pub const RENEW_PATH: &str = "/leases";
 /// HTTP path to which a batch of renewals is forwarded. etcd and Ferrite 0.2.0 do not know it.
 pub const BATCH_PATH: &str = "/ferrite/leases";
-/// The query of a batch for which the leader must not wait for its apply stage. Ferrite 0.3.0 ignores it.
-pub const PROMPT_QUERY: &str = "wait=false";
 /// Most renewals in one call of [`Node::renew_leases`].
 pub const RENEWALS_MAX: usize = 256;
 /// Most requests that one such call has in flight to a leader that takes no batches. Other calls get their turns between them.
@@ -53,6 +51,34 @@ impl Renewal {
 
     pub(super) fn is_open(&self) -> bool {
         self.ttl.is_none()
+    }
+}
+
+/// For how long the leader lets renewals wait for its log and its apply stage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Patience {
+    /// Not at all.
+    None,
+    /// Up to the request timeout. An earlier failure would end a client's stream, and with it the renewals of other leases.
+    Full,
+    /// For a second. A follower of Ferrite 0.3.0 has no other requests for the renewals that need not wait.
+    Brief,
+}
+
+impl Patience {
+    /// The query of a batch with this patience. Ferrite 0.3.0 ignores it, and sends none.
+    pub(super) fn query(self) -> &'static str {
+        match self {
+            Patience::None => "wait=false",
+            Patience::Full => "wait=true",
+            Patience::Brief => "",
+        }
+    }
+
+    /// Reads the query of a batch.
+    pub fn of_query(query: Option<&str>) -> Patience {
+        let mut stated = [Patience::None, Patience::Full].into_iter();
+        (stated.find(|it| query == Some(it.query()))).unwrap_or(Patience::Brief)
     }
 }
 
@@ -199,7 +225,7 @@ impl Node {
     /// Answers the open renewals on this member. If a lease has expired, waits until it is revoked or extended.
     async fn renew_locally(&self, renewals: &mut [Renewal]) -> Result<(), Error> {
         loop {
-            let expired = self.renew_unexpired(renewals, true).await?;
+            let expired = self.renew_unexpired(renewals, Patience::Full).await?;
             if expired.is_empty() {
                 return Ok(());
             }
@@ -214,14 +240,14 @@ impl Node {
     pub(super) async fn renew_unexpired(
         &self,
         renewals: &mut [Renewal],
-        may_wait: bool,
+        patience: Patience,
     ) -> Result<Vec<oneshot::Receiver<()>>, Error> {
+        let may_wait = patience != Patience::None;
         let first = if may_wait { Pass::First } else { Pass::Prompt };
         let mut waits = self.try_renewals(renewals, first).await?;
         if waits.needs_read && may_wait {
             // Boxed, so that the futures of all other renewals stay small.
-            match self.config().maintenance.fast_lease_keep_alive {
-                // An early failure would end the stream, and with it the renewals of other leases.
+            match patience == Patience::Full && self.config().maintenance.fast_lease_keep_alive {
                 true => Box::pin(self.read_as_leader(self.linearizable())).await?,
                 false => Box::pin(self.read_as_leader(self.read_leases())).await?,
             }

@@ -13,7 +13,7 @@ use ferrite_node::background::corruption::HASH_PATH;
 use ferrite_node::background::versions::DOWNGRADE_PATH;
 use ferrite_node::config::ETCD_VERSION;
 use ferrite_node::handle::leases::INTERNAL_PATH;
-use ferrite_node::handle::renewals::{BATCH_PATH, PROMPT_QUERY, RENEW_PATH};
+use ferrite_node::handle::renewals::{BATCH_PATH, Patience, RENEW_PATH};
 use ferrite_node::{Error, Node, failpoint_in_call, hex};
 use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::{
@@ -619,8 +619,8 @@ async fn lease(node: &Node, target: &http::Uri, body: Incoming) -> Response<Byte
         Ok(Err(_)) | Err(_) => return text(StatusCode::BAD_REQUEST, "error reading body\n"),
     };
     if path == BATCH_PATH {
-        let may_wait = target.query() != Some(PROMPT_QUERY);
-        return match node.renew_batch_for_peer(&body, may_wait).await {
+        let patience = Patience::of_query(target.query());
+        return match node.renew_batch_for_peer(&body, patience).await {
             Ok(Some(ttls)) => answer(StatusCode::OK, "application/octet-stream", ttls),
             Ok(None) => text(StatusCode::BAD_REQUEST, "error unmarshalling request\n"),
             Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
