@@ -57,6 +57,11 @@ impl<S: Storage> RawNode<S> {
         self.raft.tick_quiesced();
     }
 
+    /// Advances only a leader's clock of heartbeats by one tick. The check of its quorum comes one tick later.
+    pub fn tick_heartbeat(&mut self) {
+        self.raft.tick_heartbeat();
+    }
+
     /// Starts an election now, unless this member cannot or must not lead.
     pub fn campaign(&mut self) {
         let _ = self.raft.step(new_message(MessageType::MsgHup, NONE));

@@ -85,6 +85,11 @@ impl Reporter {
         }
     }
 
+    /// The number of voters that ask this member for its vote.
+    pub fn candidates(&self) -> usize {
+        self.candidates.len()
+    }
+
     /// Counts a tick.
     pub fn tick(&mut self) {
         self.writes.tick();

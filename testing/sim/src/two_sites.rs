@@ -537,6 +537,7 @@ impl Sites {
                             && !ferrite_witness::wire::is_emptied(it)
                             && !ferrite_membership::attributes::are_set_by(&it.data)
                     });
+                    let has_value = has_value && message.msg_type() == MessageType::MsgApp;
                     if has_value && !self.machines[from].imitates_etcd {
                         return Err("a leader of Ferrite sends a value to the witness".into());
                     }

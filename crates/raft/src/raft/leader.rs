@@ -13,7 +13,6 @@ use crate::tracker::ProgressState;
 
 impl<S: Storage> Raft<S> {
     pub(super) fn tick_leader(&mut self) {
-        self.heartbeat_elapsed += 1;
         self.election_elapsed += 1;
         if self.election_elapsed >= self.cfg.election_tick {
             self.election_elapsed = 0;
@@ -25,7 +24,15 @@ impl<S: Storage> Raft<S> {
                 self.lead_transferee = NONE;
             }
         }
-        if self.state == StateRole::Leader && self.heartbeat_elapsed >= self.cfg.heartbeat_tick {
+        self.tick_heartbeat();
+    }
+
+    pub(crate) fn tick_heartbeat(&mut self) {
+        if self.state != StateRole::Leader || self.log_fault.is_some() {
+            return;
+        }
+        self.heartbeat_elapsed += 1;
+        if self.heartbeat_elapsed >= self.cfg.heartbeat_tick {
             self.heartbeat_elapsed = 0;
             self.bcast_heartbeat();
         }

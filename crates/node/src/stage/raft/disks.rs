@@ -10,7 +10,7 @@ use ferrite_injected_bugs::rare_branch;
 use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_raft::StateRole;
-use ferrite_witness::{PATIENCE_TIMEOUTS, Report, Reporter};
+use ferrite_witness::{PATIENCE_TIMEOUTS, Report, Reporter, stall_ticks};
 
 use super::RaftStage;
 
@@ -71,6 +71,12 @@ impl<R> RaftStage<R> {
         (self.disks.reports.get(&id).copied()).filter(|_| self.is_heard(id))
     }
 
+    /// For a leader: whether a follower has reported writes that alone explain why it is not current.
+    pub(super) fn has_slow_disk(&self, id: MemberId) -> bool {
+        (self.report_of(id))
+            .is_some_and(|it| it.write_ticks >= stall_ticks(self.params.election_ticks) - 1)
+    }
+
     /// The write ticks of the slowest member in the quickest quorum. `of_unheard` gives those of a voter that can take part although
     /// this leader does not hear it.
     fn quorum_ticks(
@@ -91,20 +97,19 @@ impl<R> RaftStage<R> {
 
     /// The write ticks of the quickest quorum around a follower.
     ///
-    /// A voter that this leader does not hear may be dead, or only cut off from it. It counts if it asks that follower for its vote. A
-    /// follower of etcd does not tell, so the other reports stand in for its own. Where they cannot tell either, and for a witness, which
-    /// never asks, the voter counts only once the patience has ended.
+    /// A voter that this leader does not hear may be dead, or only cut off from it. It counts as quick if it asks that follower for its
+    /// vote. One that asks the leader too may hear no member at all. A follower of etcd does not tell, so the other reports stand in for
+    /// its own. Any other such voter counts only once the patience has ended.
     fn ticks_around(&self, follower: MemberId) -> Option<usize> {
         let report = self.report_of(follower)?;
-        let is_witness = |id: &MemberId| self.witnesses.ids.contains(id);
-        let mut unheard = self.raw.config().voters.ids();
-        unheard.retain(|id| *id != self.params.id && !self.is_heard(*id) && !is_witness(id));
-        let unknown = (PATIENCE_TIMEOUTS - 1) * self.params.election_ticks;
         let others = (self.disks.reports.keys()).filter_map(|id| self.report_of(*id)?.candidates);
         let candidates = report.candidates.or(others.max()).unwrap_or(0);
+        let candidates = candidates.saturating_sub(self.disks.own.candidates());
+        let mut unheard = self.raw.config().voters.ids();
+        unheard.retain(|id| *id != self.params.id && !self.is_heard(*id));
         let of_unheard = |id| match unheard.iter().take(candidates).any(|it| *it == id) {
             true => Some(0),
-            false => (report.candidates.is_none() || is_witness(&id)).then_some(unknown),
+            false => Some((PATIENCE_TIMEOUTS - 1) * self.params.election_ticks),
         };
         let quorum = self.quorum_ticks(self.disks.own.writes.recent_ticks(), of_unheard)?;
         Some(quorum.max(report.write_ticks))
@@ -120,6 +125,15 @@ impl<R> RaftStage<R> {
             Some((speed, priority, matched(id), id))
         });
         ranks.max().map(|(.., id)| id)
+    }
+
+    /// For a leader: whether followers may be silent only because their disks are as slow as its own. A follower of etcd is silent while
+    /// it writes, and a leader of etcd does not count that time towards the check of its quorum.
+    pub(super) fn excuses_silence(&self) -> bool {
+        let (writes, election_ticks) = (&self.disks.own.writes, self.params.election_ticks);
+        (1..PATIENCE_TIMEOUTS * election_ticks).contains(&writes.current_ticks())
+            && writes.recent_ticks() >= election_ticks / 2
+            && (self.disks.reports.values()).any(|it| it.candidates.is_none())
     }
 
     /// Counts a tick of a leader, and transfers the leadership when that gains an election timeout. Returns whether the leader must

@@ -152,9 +152,10 @@ impl<R> RaftStage<R> {
         let gives_way = self.tick_disks();
         (self.raw).set_campaign_allowed(!gives_way && !self.is_replaced);
         self.early_votes.tick();
-        // The election of a candidate does not time out while its requests for votes wait for the disk.
-        let role = self.raw.basic_status().soft_state.state;
-        if !self.is_disk_stalled() || matches!(role, StateRole::Follower | StateRole::Leader) {
+        if self.excuses_silence() && !self.is_transferring() {
+            self.raw.tick_heartbeat();
+        } else if self.knows_leader() || !self.is_disk_stalled() {
+            // Otherwise its vote, or its requests for votes, wait for the disk. That election must not time out here.
             self.raw.tick();
         }
         // A recovery takes any member's leader as proof that the quorum is not lost.

@@ -892,7 +892,7 @@ mod tests {
                 for read in sent.iter().filter(|it| !it.entries.is_empty()) {
                     stage.step([Input::Peer(Message {
                         msg_type: MessageType::MsgReadIndexResp as i32,
-                        from: read.to,
+                        from: MemberId(3),
                         to: read.from,
                         term: Term(2),
                         ..read.clone()

@@ -31,6 +31,8 @@ struct Standing {
     /// The ticks until it counts as silent.
     heard_ticks: usize,
     steady_ticks: usize,
+    /// The ticks since it has last been steady.
+    behind_ticks: usize,
 }
 
 impl Standing {
@@ -40,6 +42,7 @@ impl Standing {
         } else {
             0
         };
+        self.behind_ticks = usize::from(self.steady_ticks == 0) * (self.behind_ticks + 1);
         self.heard_ticks = self.heard_ticks.saturating_sub(1);
     }
 }
@@ -60,6 +63,10 @@ pub(super) struct Priorities {
     followed: MemberId,
     /// For a follower that wants to lead.
     pub(super) trial: Trial,
+    /// Whether its last trial has found a link that is too slow. It then states the priority 0, so that no leader hands over to it.
+    has_failed_trial: bool,
+    /// The term whose leader it has last asked for the leadership.
+    asked_in: Term,
     /// For a leader: its commit index at the beginning of this period, and that of the period before.
     committed: [LogIndex; 2],
     /// The tick until which this member states the priority 0, because it has given the leadership up.
@@ -161,7 +168,10 @@ impl<R> RaftStage<R> {
                     .max()
                     .map_or(LogIndex::ZERO, |(priority, _)| LogIndex(code(priority)));
             }
-            MessageType::MsgHeartbeatResp if self.priorities.now < self.priorities.yields_until => {
+            MessageType::MsgHeartbeatResp
+                if self.priorities.now < self.priorities.yields_until
+                    || self.priorities.has_failed_trial =>
+            {
                 message.log_term = Term(code(0))
             }
             MessageType::MsgHeartbeatResp => message.log_term = Term(code(self.params.priority)),
@@ -243,6 +253,8 @@ impl<R> RaftStage<R> {
         let wants_to_lead = is_preferred
             && self.knows_leader()
             && self.raw.config().voters.contains(id)
+            // A member of etcd that passes on the read of a removed member can take the refusal for its own removal.
+            && self.witnesses.own_removal.is_none()
             && (self.priorities.own.steady_ticks >= election_ticks || self.is_within_rate(id));
         match wants_to_lead {
             true => self.tick_trial(status.applied, effects),
@@ -256,6 +268,7 @@ impl<R> RaftStage<R> {
         let voters = &self.raw.config().voters.ids() - &self.witnesses.ids;
         let others = voters.into_iter().filter(|it| *it != id);
         let progress = self.priorities.trial.tick(others, applied, election_ticks);
+        let was_padding = self.priorities.own.steady_ticks >= election_ticks;
         self.priorities.own.tick(progress != Progress::Failed);
         let ticks = self.priorities.own.steady_ticks;
         // Each attempt counts, also one that fails. The padding delays this member's messages, and a leader of etcd takes no writes
@@ -265,9 +278,13 @@ impl<R> RaftStage<R> {
         }
         let asks = ticks >= self.steady_ticks() && progress == Progress::AllSent;
         if asks {
+            self.priorities.asked_in = self.raw.term();
             self.raw.transfer_leader(id);
         }
         if asks || ticks == 0 || ticks >= 2 * self.steady_ticks() {
+            if was_padding {
+                self.priorities.has_failed_trial = !asks;
+            }
             return self.priorities.end_trial();
         }
         let next_context = || {
@@ -292,6 +309,27 @@ impl<R> RaftStage<R> {
         }
     }
 
+    /// Gives back a leadership that this member has asked for, if a voter with data falls behind for an election timeout soon after. The
+    /// trial cannot try the way from that voter to this member.
+    fn check_new_leadership(&mut self) {
+        let (state, election_ticks) = (&self.priorities, self.params.election_ticks);
+        let is_due = state.led_ticks <= self.steady_ticks();
+        if !is_due || state.asked_in + 1 != self.raw.term() || self.is_transferring() {
+            return;
+        }
+        // A slow disk is as slow under any leader.
+        let is_cut_off = |id: &MemberId| {
+            let behind = (state.followers.get(id)).map_or(state.led_ticks, |it| it.behind_ticks);
+            *id != self.params.id && behind >= election_ticks && !self.has_slow_disk(*id)
+        };
+        let voters = &self.raw.config().voters.ids() - &self.witnesses.ids;
+        let last_leader = state.followed;
+        if voters.iter().any(is_cut_off) && self.keeps_up(last_leader) {
+            self.priorities.has_failed_trial = true;
+            self.raw.transfer_leader(last_leader);
+        }
+    }
+
     fn lead_by_priority(&mut self) {
         let state = &mut self.priorities;
         (state.led_ticks, state.best_code) = (state.led_ticks + 1, 0);
@@ -302,6 +340,7 @@ impl<R> RaftStage<R> {
                     .any(|(of, it)| of == *id && it.matched >= state.committed[1].max(LogIndex(1))),
             );
         }
+        self.check_new_leadership();
         if self.params.priority != 0 || self.is_transferring() {
             return;
         }

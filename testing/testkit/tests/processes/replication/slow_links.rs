@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ferrite_testkit::ServerKind::{self, Etcd, Ferrite};
-use ferrite_testkit::{Builder, Cluster, Ports, wait_until};
+use ferrite_testkit::{Builder, Cluster, Ports, calls, wait_until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -172,4 +172,31 @@ async fn a_preferred_member_with_a_slow_link_to_another_follower_does_not_ask_fo
         waits_for_its_link_to_the_other_follower(Ferrite),
         waits_for_its_link_to_the_other_follower(Etcd)
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_preferred_member_gives_the_leadership_back_if_a_follower_cannot_answer_it() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder()
+        .members(3)
+        .partitionable()
+        .election_ms(1_000);
+    let cluster = builder
+        .extra_args_at(0, &["--leader-priority=2"])
+        .start()
+        .await;
+    let link = cluster.link(2, 0).await;
+    cluster.move_leader(1).await;
+    let (leader, term) = cluster.leader_and_term().await;
+    cluster.relays().cut(vec![link]);
+    let client = cluster.client(leader);
+    wait_until("the leadership has moved there and back", async || {
+        let status = calls::status(&client).await;
+        status.raft_term >= term + 2
+            && status
+                .header
+                .is_some_and(|it| it.member_id == status.leader)
+    })
+    .await;
+    put(&cluster.client(2), "key", "v").await;
 }
