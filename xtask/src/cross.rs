@@ -15,17 +15,22 @@ use crate::{root, target_dir, tools};
 /// The crates of the three programs.
 const CRATES: [&str; 3] = ["-pferrite-server", "-pferrite-ctl", "-pferrite-utl"];
 /// The tests of the bytes on disk, as arguments of `cargo test`.
-const FORMAT_TESTS: [&str; 10] = [
+const FORMAT_TESTS: [&str; 15] = [
     "-pferrite-bolt",
     "-pferrite-wal",
     "-pferrite-membership",
     "-pferrite-mvcc",
-    "--test=format",
-    "--test=behaviour",
-    "--test=captured",
-    "--test=log",
-    "--test=snap_dir",
-    "--test=golden_hashkv",
+    "--test=bolt",
+    "--test=wal",
+    "--test=membership",
+    "--test=mvcc",
+    "--",
+    "format::",
+    "behaviour::",
+    "captured::",
+    "log::",
+    "snap_dir::",
+    "golden_hashkv::",
 ];
 /// The page sizes of kernels for arm64, in bytes.
 const PAGE_SIZES: [u32; 3] = [64 << 10, 16 << 10, 4 << 10];

@@ -10,7 +10,7 @@ use std::process::{Command, Output, Stdio};
 
 use crate::error::{Error, Result};
 use crate::run::{cargo, say};
-use crate::{root, target_dir};
+use crate::{WORKSPACE, root, target_dir};
 
 /// A bug to inject.
 struct InjectedBug {
@@ -41,8 +41,8 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         to: "out.write(slot",
         package: "ferrite-bolt",
         test: (
-            "faults",
-            "a_failed_or_torn_io_operation_leaves_a_consistent_file",
+            "bolt",
+            "faults::a_failed_or_torn_io_operation_leaves_a_consistent_file",
         ),
     },
     InjectedBug {
@@ -53,8 +53,8 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         to: "    fn answer_progress(&mut self, id: StreamId) {\n        let revision = self.published + 1;",
         package: "ferrite-watch",
         test: (
-            "rules",
-            "progress_follows_its_events_and_waits_for_the_published_revision",
+            "watch",
+            "rules::progress_follows_its_events_and_waits_for_the_published_revision",
         ),
     },
     InjectedBug {
@@ -65,8 +65,8 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         to: "index.newest_main().max(1)",
         package: "ferrite-mvcc",
         test: (
-            "compaction",
-            "the_revision_survives_compaction_of_the_last_tombstone",
+            "mvcc",
+            "compaction::the_revision_survives_compaction_of_the_last_tombstone",
         ),
     },
     InjectedBug {
@@ -77,8 +77,8 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         to: "0",
         package: "ferrite-mvcc",
         test: (
-            "compaction",
-            "events_from_the_compacted_revision_on_are_complete",
+            "mvcc",
+            "compaction::events_from_the_compacted_revision_on_are_complete",
         ),
     },
     InjectedBug {
@@ -89,8 +89,8 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         to: "",
         package: "ferrite-peer",
         test: (
-            "snapshots",
-            "concurrent_snapshots_are_delivered_one_at_a_time",
+            "peer",
+            "snapshots::concurrent_snapshots_are_delivered_one_at_a_time",
         ),
     },
     InjectedBug {
@@ -101,8 +101,8 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         to: "PlannedOp::Range(_) => {}",
         package: "ferrite-mvcc",
         test: (
-            "kv_rows",
-            "kv23_kb13_explicit_revisions_in_a_transaction_are_checked",
+            "mvcc",
+            "kv_rows::kv23_kb13_explicit_revisions_in_a_transaction_are_checked",
         ),
     },
     InjectedBug {
@@ -112,7 +112,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         from: "            start => start,\n",
         to: "            start => start - 1,\n",
         package: "ferrite-watch",
-        test: ("rules", "nothing_reaches_a_watcher_before_its_start"),
+        test: ("watch", "rules::nothing_reaches_a_watcher_before_its_start"),
     },
     InjectedBug {
         row: "KB-15",
@@ -121,7 +121,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         from: "if start < table as u64 || end > buf.len() as u64 {",
         to: "if start < table as u64 && end > buf.len() as u64 {",
         package: "ferrite-bolt",
-        test: ("corrupt", "random_damage_is_reported_or_harmless"),
+        test: ("bolt", "corrupt::random_damage_is_reported_or_harmless"),
     },
     InjectedBug {
         row: "KB-18",
@@ -131,8 +131,8 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         to: "self.raw.is_leader() && term.0 > 0;",
         package: "ferrite-node",
         test: (
-            "raft_stage",
-            "a_leader_accepts_a_term_bound_proposal_only_in_that_term",
+            "node",
+            "raft_stage::a_leader_accepts_a_term_bound_proposal_only_in_that_term",
         ),
     },
     InjectedBug {
@@ -143,8 +143,8 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         to: "if is_visible || version.main >= self.compacted {",
         package: "ferrite-mvcc",
         test: (
-            "golden_hashkv",
-            "hashes_equal_etcds_whatever_the_physical_state",
+            "mvcc",
+            "golden_hashkv::hashes_equal_etcds_whatever_the_physical_state",
         ),
     },
     InjectedBug {
@@ -155,8 +155,8 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         to: "while expired.len() < limit.max(usize::MAX)\n",
         package: "ferrite-lease",
         test: (
-            "expiry",
-            "oldest_expirations_go_first_and_a_pass_is_limited",
+            "lease",
+            "expiry::oldest_expirations_go_first_and_a_pass_is_limited",
         ),
     },
     InjectedBug {
@@ -166,7 +166,10 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         from: "leases.attach(*lease, Arc::clone(key));",
         to: "leases.attach(1.min(*lease), Arc::clone(key));",
         package: "ferrite-mvcc",
-        test: ("kv_rows", "kb23_restart_attaches_to_existing_leases_only"),
+        test: (
+            "mvcc",
+            "kv_rows::kb23_restart_attaches_to_existing_leases_only",
+        ),
     },
     InjectedBug {
         row: "KB-24",
@@ -175,7 +178,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         from: "Some(Request::RequestTxn(txn)) => txn_cost(txn),",
         to: "Some(Request::RequestTxn(_)) => 0,",
         package: "ferrite-mvcc",
-        test: ("kv_rows", "kv29_costs"),
+        test: ("mvcc", "kv_rows::kv29_costs"),
     },
     InjectedBug {
         row: "KB-02",
@@ -244,7 +247,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         from: "(config.read_timeout, config.write_timeout)",
         to: "(config.read_timeout * 100_000, config.write_timeout)",
         package: "ferrite-peer",
-        test: ("http", "idle_and_slow_connections_are_closed"),
+        test: ("peer", "http::idle_and_slow_connections_are_closed"),
     },
     InjectedBug {
         row: "orders-1",
@@ -383,7 +386,7 @@ fn outcome(bug: &InjectedBug, copy: &Path) -> std::result::Result<Output, String
         .stdin(Stdio::null());
     if bug.package == WITH_PROCESSES {
         command.env("FERRITE_BIN_DIR", broken_programs(copy)?);
-        command.arg("--workspace");
+        command.args(WORKSPACE);
     } else {
         command.args(["-p", bug.package]);
     }
@@ -396,7 +399,8 @@ fn broken_programs(copy: &Path) -> std::result::Result<PathBuf, String> {
     let built = cargo()
         .current_dir(copy)
         .env("CARGO_TARGET_DIR", target_dir())
-        .args(["build", "--locked", "--workspace", "--bin", SERVER])
+        .args(["build", "--locked", "--bin", SERVER])
+        .args(WORKSPACE)
         .stdin(Stdio::null())
         .output()
         .map_err(|error| error.to_string())?;

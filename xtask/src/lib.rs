@@ -40,7 +40,10 @@ pub mod walkthroughs;
 
 use std::path::{Path, PathBuf};
 
-/// The profile of everything that the suite builds, except for the simulator with injected bugs.
+/// The options of cargo that select all packages but the one for `cargo install`, which repeats the programs of others.
+pub const WORKSPACE: [&str; 3] = ["--workspace", "--exclude", "ferrite"];
+
+/// The profile of everything that the suite builds, except for the quick tier and the simulator with injected bugs.
 pub const PROFILE: &str = "suite";
 
 /// The features of everything that the suite builds. Tests stop members at exact points; packages are built without this.

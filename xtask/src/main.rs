@@ -7,7 +7,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use xtask::architecture::Architecture;
 use xtask::package::build::Profile;
 use xtask::run::{cargo, run_visible, say};
-use xtask::suite::{Selection, Tier};
+use xtask::suite::{Part, Selection, Tier};
 use xtask::{
     PROFILE, bench, check, clients, cross, dependencies, known_bugs, manifests, node_tools, oracle,
     package, previous, release, root, suite,
@@ -40,6 +40,9 @@ enum What {
         /// Install missing system packages with apt-get; the default if the variable CI is set
         #[arg(long, requires = "tier")]
         install: bool,
+        /// Run only this part of the tests, such as 2/6; the first one also runs the simulator
+        #[arg(long, value_name = "K/N", default_value = "1/1", requires = "long")]
+        part: Part,
         /// Number of failures in earlier steps, which the last line includes
         #[arg(long, value_name = "N", default_value_t = 0)]
         failed_before: usize,
@@ -139,6 +142,7 @@ fn main() -> ExitCode {
             all,
             long,
             install,
+            part,
             failed_before,
             with_check,
         } => {
@@ -148,7 +152,7 @@ fn main() -> ExitCode {
                 _ => Tier::Quick,
             };
             let options = suite::Options {
-                selection: Selection { tier, word },
+                selection: Selection { tier, word, part },
                 install,
                 with_check,
                 failed_before,

@@ -18,7 +18,7 @@ pub const ANNOUNCEMENT: &str = "\
 these programs are downloaded into target/ if they are missing:
   cargo-nextest and cargo-deny; etcd 3.7, 3.6, 3.5 and 3.4; clients in Go, Java, Python and Rust; the servers of Kubernetes;
   kubectl, CoreDNS, containerd, runc, CNI plugins and iptables; Helm, promtool, actionlint, shellcheck, ruff and mypy
-earlier versions of Ferrite are built from the history of git
+the last release of Ferrite is built from the history of git, and with --long the earlier ones too
 rustup adds clippy, rustfmt and llvm-tools if they are missing
 these system packages are installed only with --install or in CI:
   docker.io, docker-compose, debootstrap, chromium, openssl, curl, strace, valgrind, python3-pip, protobuf-compiler, etcd-client,
@@ -158,9 +158,10 @@ pub struct Needs {
 }
 
 impl Needs {
-    /// Downloads or installs everything that tests can need.
-    pub fn provide_all(&mut self) {
-        for (name, ..) in NEEDS {
+    /// Downloads or installs everything that tests can need, except for what only long runs need.
+    pub fn provide_usual(&mut self) {
+        let older = [previous::V0_1.variable, previous::V0_2.variable];
+        for (name, ..) in NEEDS.iter().filter(|need| !older.contains(&need.0)) {
             self.provide(name);
         }
     }

@@ -1,47 +1,79 @@
-//! The tests that `cargo xtask test` runs without `--all`. They need nothing but the workspace, and take a few minutes.
+//! The tests that `cargo xtask test` runs without `--all`. They need nothing but the workspace, and only their programs are built.
 
-use std::path::Path;
+/// The profile of this tier, and of xtask itself.
+pub const PROFILE: &str = "quick";
 
-/// Test programs of which the quick tier runs only the tests with these words in their names. They start real processes.
-const SELECTED: [(&str, &[&str]); 1] = [(
-    "testing/testkit/tests/processes/main.rs",
-    &[
-        "security::auth::users_survive_kill_9",
-        "durability::crash::kill_9_of_one_two_or_all_members_under_load_loses_no_write",
-        "healing::repair::a_member_repairs_a_superseded_revision",
-        "api::json_gateway::every_route_reaches_its_grpc_method",
-        "api::leases::followers_forward_keepalives_and_ttl_requests",
-        "maintenance::calls::a_snapshot_streams_in_chunks",
-        "membership::joining::a_learner_that_serves_clients",
-        "durability::one_member::acknowledged_writes_survive_kill_9",
-    ],
-)];
+/// The variables that make tests shorter, unless the user has set them.
+pub const VARIABLES: [(&str, &str); 2] = [("FERRITE_SIM_SEEDS", "15"), ("FERRITE_SEEDS", "60")];
 
-/// Test programs, or their directories, that take long, or that need the programs of other projects.
-const LEFT_OUT: [&str; 14] = [
-    "crates/bolt/tests/corrupt.rs",
-    "crates/bolt/tests/oracle.rs",
-    "crates/bolt/tests/scale.rs",
-    "crates/console/tests",
-    "crates/ctl/tests",
-    "crates/node/tests/background_tasks.rs",
-    "crates/peer/tests/members.rs",
-    "crates/peer/tests/oracle.rs",
-    "crates/server/tests/client_mixes.rs",
-    "crates/utl/tests",
-    "crates/wal/tests/oracle.rs",
-    "testing/difftest/tests",
-    "testing/fuzz/tests",
-    "testing/testkit/tests",
+/// The packages that are not built: tools that only the other tiers use.
+pub const PACKAGES_LEFT_OUT: [&str; 5] = [
+    "ferrite-bench",
+    "ferrite-codegen",
+    "ferrite-difftest",
+    "ferrite-fuzz",
+    "ferrite-shuttle-tests",
 ];
 
-/// Returns the name filters for the test program with this source; none for all its tests. `None` if it is left out.
+/// The programs that the tests and the walkthrough start.
+pub const PROGRAMS: [&str; 4] = ["etcd", "etcdctl", "etcdutl", "ferrite-dev"];
+
+/// The test programs besides the unit tests of each library.
+pub const TEST_PROGRAMS: [&str; 20] = [
+    "bolt",
+    "client",
+    "contract",
+    "lease",
+    "lifecycle",
+    "membership",
+    "messages",
+    "mvcc",
+    "node",
+    "peer",
+    "processes",
+    "raft",
+    "seeds",
+    "store",
+    "threads",
+    "tidy",
+    "tls",
+    "tokens",
+    "wal",
+    "watch",
+];
+
+/// The tests of the program `processes` that run: one for each service.
+const PROCESS_TESTS: [&str; 8] = [
+    "security::auth::users_survive_kill_9",
+    "durability::crash::kill_9_of_one_two_or_all_members_under_load_loses_no_write",
+    "healing::repair::a_member_repairs_a_superseded_revision",
+    "api::json_gateway::every_route_reaches_its_grpc_method",
+    "api::leases::followers_forward_keepalives_and_ttl_requests",
+    "maintenance::calls::a_snapshot_streams_in_chunks",
+    "membership::joining::a_learner_that_serves_clients",
+    "durability::one_member::acknowledged_writes_survive_kill_9",
+];
+const PROCESSES: &str = "testing/testkit/tests/processes/main.rs";
+
+/// Modules that take long, each beside the main source of its program.
+const MODULES_LEFT_OUT: [(&str, &str); 7] = [
+    ("crates/bolt/tests/bolt/main.rs", "corrupt"),
+    ("crates/bolt/tests/bolt/main.rs", "scale"),
+    ("crates/mvcc/tests/mvcc/main.rs", "model"),
+    ("crates/node/tests/node/main.rs", "background_tasks"),
+    ("crates/node/tests/node/main.rs", "restore"),
+    ("crates/peer/tests/peer/main.rs", "members"),
+    ("crates/raft/tests/raft/main.rs", "random"),
+];
+
+/// Whether the tier runs this test of a program that it builds.
 #[must_use]
-pub fn filters(source: &Path) -> Option<&'static [&'static str]> {
-    match SELECTED.iter().find(|(path, _)| source == Path::new(path)) {
-        Some((_, words)) => Some(words),
-        None => (!LEFT_OUT.iter().any(|path| source.starts_with(path))).then_some(&[]),
+pub fn contains(source: &std::path::Path, test: &str) -> bool {
+    if source.ends_with(PROCESSES) {
+        return PROCESS_TESTS.iter().any(|name| test.starts_with(name));
     }
+    let module = test.split("::").next().unwrap_or(test);
+    !(MODULES_LEFT_OUT.iter()).any(|(main, name)| source.ends_with(main) && module == *name)
 }
 
 #[cfg(test)]
@@ -49,19 +81,20 @@ mod tests {
     use super::*;
     use crate::root;
 
+    fn text_of(main: &str, module: &str) -> String {
+        let name = format!("{}.rs", module.replace("::", "/"));
+        std::fs::read_to_string(root().join(main).with_file_name(name)).expect("the module exists")
+    }
+
     #[test]
-    fn every_path_and_every_selected_test_exists() {
-        for path in LEFT_OUT {
-            assert!(root().join(path).exists(), "{path}");
+    fn every_named_module_and_test_exists() {
+        for (main, module) in MODULES_LEFT_OUT {
+            assert!(text_of(main, module).contains("fn "), "{module}");
         }
-        for (source, words) in SELECTED {
-            for word in words {
-                let (module, test) = word.rsplit_once("::").expect("a module and a test");
-                let module = module.replace("::", "/");
-                let file = root().join(source).with_file_name(format!("{module}.rs"));
-                let text = std::fs::read_to_string(file).expect("the module exists");
-                assert!(text.contains(&format!("fn {test}")), "{word}");
-            }
+        for name in PROCESS_TESTS {
+            let (module, test) = name.rsplit_once("::").expect("a module and a test");
+            let text = text_of(PROCESSES, module);
+            assert!(text.contains(&format!("fn {test}")), "{name}");
         }
     }
 }

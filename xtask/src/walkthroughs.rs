@@ -1,10 +1,10 @@
 //! Runs the user's walkthrough with the programs of the test suite: on loopback, and in containers.
 
+use std::path::Path;
 use std::process::Command;
 
 use crate::error::Result;
 use crate::run::run_visible;
-use crate::{PROFILE, target_dir};
 
 /// The image of the walkthrough in containers. The user's own image has another tag.
 const IMAGE: &str = "ferrite-etcd:test";
@@ -13,20 +13,19 @@ const IMAGE: &str = "ferrite-etcd:test";
 ///
 /// # Errors
 /// The walkthrough fails.
-pub fn on_loopback() -> Result<()> {
-    walkthrough(&["--loopback"])
+pub fn on_loopback(programs: &Path) -> Result<()> {
+    walkthrough(programs, &["--loopback"])
 }
 
 /// Runs the walkthrough in containers.
 ///
 /// # Errors
 /// The walkthrough fails.
-pub fn in_containers() -> Result<()> {
-    walkthrough(&["--docker", "--build", "--image", IMAGE])
+pub fn in_containers(programs: &Path) -> Result<()> {
+    walkthrough(programs, &["--docker", "--build", "--image", IMAGE])
 }
 
-fn walkthrough(options: &[&str]) -> Result<()> {
-    let programs = target_dir().join(PROFILE);
+fn walkthrough(programs: &Path, options: &[&str]) -> Result<()> {
     run_visible(
         Command::new(programs.join("ferrite-dev"))
             .arg("walkthrough")
@@ -34,6 +33,6 @@ fn walkthrough(options: &[&str]) -> Result<()> {
             // The machine may be busy. A wait for the election timeout takes at least 900 ms.
             .args(["--leader-stop-limit=800", "--follower-limit=800"])
             .arg("--bin-dir")
-            .arg(&programs),
+            .arg(programs),
     )
 }

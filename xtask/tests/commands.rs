@@ -187,6 +187,26 @@ fn long_runs_have_a_command_of_their_own() {
 }
 
 #[test]
+#[ignore = "needs cargo-nextest"]
+fn each_long_run_is_in_one_part() {
+    let long =
+        |name| format!("#[test] #[ignore = \"long run\"] fn soak_{name}() {{ runs(\"{name}\"); }}");
+    let names = ["a", "b", "c"];
+    let workspace = Workspace::with_library(&format!("{TESTS}{}", names.map(long).join("\n")));
+    for (part, passed) in [("1/2", 2), ("2/2", 1)] {
+        (workspace.xtask(&["test", "--long", "--part", part, "soak_"], &[]))
+            .sums_up(&format!("{passed} passed, 0 failed, 0 skipped"));
+    }
+    assert_eq!(names.map(|name| workspace.runs(name)), [1; 3]);
+    let beyond = workspace.xtask(&["test", "--long", "--part", "3/2"], &[]);
+    assert!(
+        beyond.stderr.contains("one of 1/N to N/N"),
+        "{}",
+        beyond.stderr
+    );
+}
+
+#[test]
 fn a_run_without_results_fails() {
     let workspace = Workspace::with_library(TESTS);
     for word in ["exits_early", "no_such_test"] {

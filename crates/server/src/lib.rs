@@ -3,14 +3,15 @@
 //! A request arrives in [`net`], passes through [`http`] or [`grpc`], and reaches the node. Each module only imports
 //! those below it in this list:
 //!
-//! 1. [`proxy`]: `etcd gateway` and `etcd grpc-proxy`
-//! 2. [`process`]: startup, signals and shutdown
-//! 3. [`http`]: HTTP endpoints and JSON gateway
-//! 4. [`grpc`]: gRPC services
-//! 5. [`net`]: client connections
-//! 6. [`bootstrap`]: the first members of a cluster
-//! 7. [`telemetry`]: logs, metrics and traces
-//! 8. [`config`]: flags and configuration file
+//! 1. [`program`]: arguments and exit status
+//! 2. [`proxy`]: `etcd gateway` and `etcd grpc-proxy`
+//! 3. [`process`]: startup, signals and shutdown
+//! 4. [`http`]: HTTP endpoints and JSON gateway
+//! 5. [`grpc`]: gRPC services
+//! 6. [`net`]: client connections
+//! 7. [`bootstrap`]: the first members of a cluster
+//! 8. [`telemetry`]: logs, metrics and traces
+//! 9. [`config`]: flags and configuration file
 
 pub mod bootstrap;
 pub mod config;
@@ -18,5 +19,6 @@ pub mod grpc;
 pub mod http;
 pub mod net;
 pub mod process;
+pub mod program;
 pub mod proxy;
 pub mod telemetry;

@@ -1,6 +1,6 @@
 //! Runs whole clusters with production stages for many seeds. No checker may find a violation, whatever faults
-//! happen. By default there are only a few seeds; `cargo xtask test --all` sets `FERRITE_SIM_SEEDS` and uses an optimized
-//! build.
+//! happen. By default there are only a few seeds; `cargo xtask test --long` sets `FERRITE_SIM_SEEDS` and
+//! `FERRITE_FIRST_SEED`, and uses an optimized build.
 #![allow(clippy::print_stdout)] // the figures are what whoever runs it wants to see
 
 mod common;
@@ -164,12 +164,11 @@ fn each_rare_branch_has_a_name_of_its_own() {
 
 #[test]
 fn no_checker_finds_a_violation_under_random_faults() {
-    let seeds: u64 = std::env::var("FERRITE_SIM_SEEDS")
-        .ok()
-        .and_then(|text| text.parse().ok())
-        .unwrap_or(60);
+    let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
+    let seeds = number("FERRITE_SIM_SEEDS").unwrap_or(60);
+    let first = number("FERRITE_FIRST_SEED").unwrap_or(1);
     let began = std::time::Instant::now();
-    let reports = common::parallel(1..=seeds, |seed| (seed, run(seed, None)));
+    let reports = common::parallel(first..first + seeds, |seed| (seed, run(seed, None)));
     let mut stats = Stats::default();
     let mut simulated_us = 0;
     for (seed, report) in reports {

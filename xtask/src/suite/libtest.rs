@@ -10,11 +10,18 @@ use crate::run::{print, say};
 /// Tests in this directory start processes, and wait more than they compute. So more of them run at once than there are cores.
 const PROCESS_TESTS: (&str, &str) = ("testing/testkit/tests/processes", "5");
 
-/// Runs tests of one program and returns those that failed. `command` starts the program.
-pub fn run<'a>(mut command: Command, batch: &Batch<'a>) -> Result<Vec<Failure<'a>>> {
+/// Runs tests of one program and returns those that failed. `command` starts the program. Unless it `is_alone`, its
+/// output is printed at its end.
+pub fn run<'a>(
+    mut command: Command,
+    batch: &Batch<'a>,
+    is_alone: bool,
+) -> Result<Vec<Failure<'a>>> {
     let program = batch.program;
     let name = program.source.display().to_string();
-    say(&name);
+    if is_alone {
+        say(&name);
+    }
     if program.source.starts_with(PROCESS_TESTS.0) {
         command.args(["--test-threads", PROCESS_TESTS.1]);
     }
@@ -31,10 +38,15 @@ pub fn run<'a>(mut command: Command, batch: &Batch<'a>) -> Result<Vec<Failure<'a
         (child.stdout.take().into_iter()).flat_map(|pipe| BufReader::new(pipe).split(b'\n'));
     for line in lines.map_while(std::io::Result::ok) {
         let line = String::from_utf8_lossy(&line);
-        print(&line);
+        if is_alone {
+            print(&line);
+        }
         printed.extend([&line, "\n"]);
     }
     let status = child.wait().map_err(Error::io(&name))?;
+    if !is_alone {
+        say(&format!("{name}\n{printed}"));
+    }
 
     let list = printed.rsplit_once("\nfailures:\n").unwrap_or_default().1;
     let is_listed = |test: &&str| list.lines().any(|line| line.trim_start() == *test);

@@ -14,28 +14,30 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::Instant;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Instant, SystemTime};
 
 use self::nextest::Nextest;
-use self::programs::{Batch, Failure, Program};
-pub use self::selection::{Selection, Tier};
+use self::programs::{Batch, Build, Failure, Program};
+pub use self::selection::{Part, Selection, Tier};
 use self::summary::Summary;
 use crate::error::{Error, Result};
 use crate::needs::{self, Needs};
 use crate::run::{cargo, print, say};
-use crate::{FEATURES, PROFILE, in_ci, root, setup, target_dir, variable, walkthroughs};
+use crate::{PROFILE, in_ci, quick_tier, root, setup, target_dir, variable, walkthroughs};
 
 /// Time limit in CI for a step that nextest does not run, in seconds.
 const STEP_LIMIT: &str = "3000";
 
-/// The test programs of the simulator that run once more, optimised and with the injected bugs.
+/// The test programs of the simulator that `--long` runs, optimised and with the injected bugs.
 const SIMULATOR_TESTS: [&str; 4] = ["seeds", "injected_bugs", "every_order", "real_stages"];
 
-/// Seeds of the simulator in `--all`: about three minutes beside the other tests.
-const SIMULATOR_SEEDS: &str = "2000";
+/// The variable with the first seed of the tests that run a range of seeds.
+const FIRST_SEED: &str = "FERRITE_FIRST_SEED";
 
-/// Faults in each run of the model checker in `--all`. One more takes twenty times as long.
-const MODEL_FAULTS: &str = "3";
+/// A test program ends with its slowest test, and many tests wait. Another program uses that time.
+const QUICK_PROGRAMS_AT_ONCE: usize = 2;
 
 /// If more tests than this exceed a time limit of their set-up, members do not start at all, and none is repeated.
 const SECOND_RUNS_MAX: usize = 10;
@@ -62,7 +64,7 @@ pub fn test(options: &Options) -> bool {
     if let Err(why) = run(options, &mut summary) {
         summary.fail(1, why.to_string());
     }
-    say(&format!("the tests took {} s", start.elapsed().as_secs()));
+    say(&format!("everything took {} s", start.elapsed().as_secs()));
     summary.print()
 }
 
@@ -76,13 +78,13 @@ fn run(options: &Options, summary: &mut Summary) -> Result<()> {
     if tier != Tier::Quick {
         say(needs::ANNOUNCEMENT);
     }
-    let mut needs = Needs::default();
+    let (mut needs, build) = (Needs::default(), selection.build());
     // Building and downloading each leave a core idle for minutes, so they run side by side.
     let programs = std::thread::scope(|scope| {
-        if tier != Tier::Quick && is_whole_tier {
-            scope.spawn(|| needs.provide_all());
+        if tier == Tier::All && is_whole_tier {
+            scope.spawn(|| timed("providing what tests need", || needs.provide_usual()));
         }
-        programs::build()
+        timed("building", || programs::build(build))
     })?;
     if let Some(word) = &selection.word
         && !selection.has_tests(&programs)
@@ -90,7 +92,7 @@ fn run(options: &Options, summary: &mut Summary) -> Result<()> {
         return Err(Error::msg(format!("no test has {word:?} in its name")));
     }
     let batches = selection.batches(&programs, &mut needs, summary);
-    let suite = Suite::new(tier, &mut needs);
+    let suite = Suite::new(tier, build, &mut needs);
 
     // These two need cargo's lock, which the check holds later.
     let nextest = (tier != Tier::Quick).then(Nextest::prepare).transpose()?;
@@ -98,15 +100,18 @@ fn run(options: &Options, summary: &mut Summary) -> Result<()> {
         suite.doctests()?.finish(summary);
     }
     let check = options.with_check.then(|| suite.check());
-    let simulator = (tier != Tier::Quick && is_whole_tier).then(|| suite.simulator());
-    let failures = suite.tests(&batches, nextest.as_ref(), summary);
+    let simulates = tier == Tier::Long && is_whole_tier && selection.part.is_first();
+    let simulator = simulates.then(|| suite.simulator());
+    let failures = timed("running the tests", || {
+        suite.tests(&batches, nextest.as_ref(), summary)
+    });
     // The walkthroughs measure pauses, so only the steps with the lowest priority run beside them.
     if tier != Tier::Long && is_whole_tier {
-        summary.step(walkthroughs::on_loopback());
+        summary.step(walkthroughs::on_loopback(&build.dir()));
     }
     if tier == Tier::All && is_whole_tier {
         match needs.is_met("docker") {
-            true => summary.step(walkthroughs::in_containers()),
+            true => summary.step(walkthroughs::in_containers(&build.dir())),
             false if in_ci() => summary.fail(1, "the walkthrough needs docker".to_owned()),
             false => summary.skip(1, "needs docker"),
         }
@@ -122,22 +127,47 @@ fn run(options: &Options, summary: &mut Summary) -> Result<()> {
     Ok(())
 }
 
+/// Runs a step, and prints how long it has taken.
+fn timed<T>(name: &str, step: impl FnOnce() -> T) -> T {
+    let start = Instant::now();
+    let result = step();
+    say(&format!("{name} took {} s", start.elapsed().as_secs()));
+    result
+}
+
+/// Returns a seed that no earlier run has used: a run takes fewer than 10,000 seeds a second.
+fn fresh_seed() -> PathBuf {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    (now.as_secs() * 10_000).to_string().into()
+}
+
 /// Starts tests and steps.
 struct Suite {
     tier: Tier,
+    build: Build,
     /// The environment of the tests.
     variables: Vec<(&'static str, PathBuf)>,
 }
 
 impl Suite {
-    fn new(tier: Tier, needs: &mut Needs) -> Self {
+    fn new(tier: Tier, build: Build, needs: &mut Needs) -> Self {
         let mut variables = needs.variables();
-        variables.push(("FERRITE_BIN_DIR", target_dir().join(PROFILE)));
-        if tier == Tier::Long {
-            let value = |name, default: &str| (name, variable(name).unwrap_or(default.into()));
-            variables.extend(selection::LONG_VARIABLES.map(|(name, default)| value(name, default)));
+        variables.push(("FERRITE_BIN_DIR", build.dir()));
+        let value = |name, default: &str| (name, variable(name).unwrap_or(default.into()));
+        if build == Build::Quick {
+            variables.extend(quick_tier::VARIABLES.map(|(name, default)| value(name, default)));
         }
-        Self { tier, variables }
+        if tier == Tier::Long {
+            variables.extend(selection::LONG_VARIABLES.map(|(name, default)| value(name, default)));
+            let seed = variable(FIRST_SEED).unwrap_or_else(fresh_seed);
+            say(&format!("{FIRST_SEED}={}", seed.display()));
+            variables.push((FIRST_SEED, seed));
+        }
+        Self {
+            tier,
+            build,
+            variables,
+        }
     }
 
     /// Returns a command with the environment of the tests. In CI it has a time limit.
@@ -153,7 +183,35 @@ impl Suite {
     }
 
     fn libtest<'a>(&self, batch: &Batch<'a>) -> Result<Vec<Failure<'a>>> {
-        libtest::run(self.command("0", &batch.program.executable), batch)
+        let is_alone = self.build == Build::Whole;
+        libtest::run(
+            self.command("0", &batch.program.executable),
+            batch,
+            is_alone,
+        )
+    }
+
+    /// Runs each batch in its own program, and returns the outcomes in the same order.
+    fn libtest_all<'a>(&self, batches: &[Batch<'a>]) -> Vec<Result<Vec<Failure<'a>>>> {
+        let programs_at_once = match self.build {
+            Build::Quick => QUICK_PROGRAMS_AT_ONCE,
+            Build::Whole => 1,
+        };
+        let outcomes: Vec<OnceLock<_>> = batches.iter().map(|_| OnceLock::new()).collect();
+        let next = AtomicUsize::new(0);
+        // The last programs take longest, so they start first.
+        let take =
+            || (batches.iter().zip(&outcomes)).nth_back(next.fetch_add(1, Ordering::Relaxed));
+        std::thread::scope(|scope| {
+            for _ in 0..programs_at_once {
+                scope.spawn(|| {
+                    while let Some((batch, outcome)) = take() {
+                        outcome.get_or_init(|| self.libtest(batch));
+                    }
+                });
+            }
+        });
+        (outcomes.into_iter().filter_map(OnceLock::into_inner)).collect()
     }
 
     /// Runs tests and counts those that pass. Returns the failures that are known by name, which are not counted yet.
@@ -181,7 +239,11 @@ impl Suite {
                 let tests = batches.iter().map(|batch| batch.tests.len()).sum();
                 count(tests, nextest.run(batches, profile, &self.variables));
             }
-            _ => (batches.iter()).for_each(|batch| count(batch.tests.len(), self.libtest(batch))),
+            _ => {
+                for (batch, outcome) in batches.iter().zip(self.libtest_all(batches)) {
+                    count(batch.tests.len(), outcome);
+                }
+            }
         }
         failures
     }
@@ -216,9 +278,9 @@ impl Suite {
     fn doctests(&self) -> Result<Step> {
         let mut command = self.command("0", cargo().get_program());
         command
-            .args(["test", "--locked", "--workspace", "--no-fail-fast", "--doc"])
+            .args(["test", "--no-fail-fast", "--doc", "--profile", PROFILE])
             // With other features than in the build of the tests, all crates would be built again.
-            .args(["--profile", PROFILE, "--features", FEATURES]);
+            .args(programs::packages());
         Step::start("doctests", &mut command)
     }
 
@@ -234,10 +296,6 @@ impl Suite {
             .args(["test", "--locked", "--profile", "sim", "--no-fail-fast"])
             .args(["-p", "ferrite-sim", "--features", "mutations"])
             .args(SIMULATOR_TESTS.iter().flat_map(|name| ["--test", name]));
-        if self.tier == Tier::All {
-            command.env("FERRITE_SIM_SEEDS", SIMULATOR_SEEDS);
-            command.env("FERRITE_MODEL_FAULTS", MODEL_FAULTS);
-        }
         Step::start("simulator", &mut command)
     }
 }
@@ -247,6 +305,7 @@ struct Step {
     name: &'static str,
     child: Child,
     log: PathBuf,
+    start: SystemTime,
 }
 
 impl Step {
@@ -258,7 +317,13 @@ impl Step {
             command.stdin(Stdio::null()).spawn()
         });
         let child = child.map_err(Error::io(name))?;
-        Ok(Self { name, child, log })
+        let start = SystemTime::now();
+        Ok(Self {
+            name,
+            child,
+            log,
+            start,
+        })
     }
 
     /// Waits for the command, and counts the tests that it has run.
@@ -269,6 +334,13 @@ impl Step {
         let printed = std::fs::read(&self.log).unwrap_or_default();
         let printed = String::from_utf8_lossy(&printed);
         print(&printed);
+        // The step may have ended long before this call.
+        let end = std::fs::metadata(&self.log).and_then(|log| log.modified());
+        let took = end.ok().and_then(|end| end.duration_since(self.start).ok());
+        say(&format!(
+            "{name} took {} s",
+            took.unwrap_or_default().as_secs()
+        ));
         summary.passed += libtest::count(&printed, "passed");
         summary.skip(
             libtest::count(&printed, "ignored"),

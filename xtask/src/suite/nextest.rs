@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::programs::{Batch, Failure, TARGETS};
+use super::programs::{Batch, Failure, packages};
 use crate::error::{Error, Result};
 use crate::run::{output, say};
 use crate::{PROFILE, root, target_dir, tools};
@@ -65,7 +65,7 @@ impl Nextest {
         let listed = output(
             Command::new(&program)
                 .args(["nextest", "list", "--cargo-profile", PROFILE])
-                .args(TARGETS)
+                .args(packages().chain(["--bins", "--tests"]))
                 .args(["--list-type", "binaries-only", "--message-format", "json"])
                 .current_dir(root()),
         )?;

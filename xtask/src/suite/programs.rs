@@ -5,17 +5,31 @@ use std::process::{Command, Stdio};
 
 use crate::error::{Error, Result};
 use crate::run::{cargo, line_of, output, say};
-use crate::{FEATURES, PROFILE, root};
+use crate::{FEATURES, PROFILE, WORKSPACE, quick_tier, root, target_dir};
 
-/// The options of cargo that select everything.
-pub const TARGETS: [&str; 6] = [
-    "--locked",
-    "--workspace",
-    "--bins",
-    "--tests",
-    "--features",
-    FEATURES,
-];
+/// What is built.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Build {
+    /// The programs of [`quick_tier`], without optimisation: that would take longer than its tests.
+    Quick,
+    /// All programs and tests.
+    Whole,
+}
+
+impl Build {
+    /// The directory of the programs.
+    pub fn dir(self) -> PathBuf {
+        target_dir().join(match self {
+            Build::Quick => quick_tier::PROFILE,
+            Build::Whole => PROFILE,
+        })
+    }
+}
+
+/// Returns the options of cargo that select all packages, with the features of the tests.
+pub fn packages() -> impl Iterator<Item = &'static str> {
+    (WORKSPACE.into_iter()).chain(["--locked", "--features", FEATURES])
+}
 
 /// A test program.
 #[derive(Debug)]
@@ -77,16 +91,33 @@ impl Program {
     }
 }
 
-/// Builds all programs and test programs of the workspace. Returns the test programs, in a stable order.
-pub fn build() -> Result<Vec<Program>> {
-    let mut command = cargo();
-    command
-        .args(["build", "--profile", PROFILE])
-        .args(TARGETS)
-        .args(["--message-format", "json-render-diagnostics"]);
-    say(&line_of(&command));
-    let messages = output(command.stderr(Stdio::inherit()))?;
-    let mut programs: Vec<Program> = messages.lines().filter_map(test_program).collect();
+/// Returns the arguments of cargo for each of its runs.
+fn cargo_runs(build: Build) -> Vec<Vec<&'static str>> {
+    if build == Build::Whole {
+        return vec![vec!["build", "--profile", PROFILE, "--bins", "--tests"]];
+    }
+    let each = |option, names: &'static [&str]| names.iter().flat_map(move |name| [option, *name]);
+    let common =
+        each("--exclude", &quick_tier::PACKAGES_LEFT_OUT).chain(["--profile", quick_tier::PROFILE]);
+    let programs = (["build"].into_iter().chain(common.clone()))
+        .chain(each("--bin", &quick_tier::PROGRAMS))
+        .chain(each("--test", &quick_tier::TEST_PROGRAMS));
+    // `cargo build` selects the unit tests only together with all other tests.
+    let units = ["test", "--no-run", "--lib"].into_iter().chain(common);
+    vec![programs.collect(), units.collect()]
+}
+
+/// Builds programs and test programs. Returns the test programs, in a stable order.
+pub fn build(build: Build) -> Result<Vec<Program>> {
+    let mut programs: Vec<Program> = Vec::new();
+    for arguments in cargo_runs(build) {
+        let mut command = cargo();
+        command.args(arguments).args(packages());
+        say(&line_of(&command));
+        command.args(["--message-format", "json-render-diagnostics"]);
+        let messages = output(command.stderr(Stdio::inherit()))?;
+        programs.extend(messages.lines().filter_map(test_program));
+    }
     if programs.is_empty() {
         return Err(Error::msg("cargo has built no test program"));
     }

@@ -1,6 +1,8 @@
 //! Decides which tests run, which are skipped, and which fail because CI lacks what they need.
 
-use super::programs::{Batch, Program};
+use std::str::FromStr;
+
+use super::programs::{Batch, Build, Program};
 use super::summary::Summary;
 use crate::needs::{self, Needs, Reason};
 use crate::{in_ci, quick_tier};
@@ -18,8 +20,8 @@ pub const LONG_VARIABLES: [(&str, &str); 7] = [
 
 /// The tests that read these variables: the path of their program, and a word of their names.
 const SCALABLE: [(&str, &str); 7] = [
-    ("crates/server/tests/range_stream.rs", ""),
-    ("crates/wal/tests/crash.rs", ""),
+    ("crates/server/tests/server", "range_stream::"),
+    ("crates/wal/tests/wal", "crash::"),
     ("testing/fuzz/tests", ""),
     ("testing/shuttle_tests/tests", ""),
     ("testing/testkit/tests/faults", "survives_"),
@@ -38,6 +40,35 @@ pub enum Tier {
     Long,
 }
 
+/// One of several parts of a tier, for as many machines. The tests are dealt to the parts in turn.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Part {
+    index: usize,
+    count: usize,
+}
+
+impl Part {
+    /// Whether it runs the steps that are no tests.
+    pub(super) fn is_first(self) -> bool {
+        self.index == 0
+    }
+}
+
+impl FromStr for Part {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Part, Self::Err> {
+        let numbers = text.split_once('/');
+        match numbers.map(|(number, count)| (number.parse::<usize>(), count.parse())) {
+            Some((Ok(number), Ok(count))) if (1..=count).contains(&number) => Ok(Part {
+                index: number - 1,
+                count,
+            }),
+            _ => Err("a part is one of 1/N to N/N"),
+        }
+    }
+}
+
 /// The tests that the user asks for.
 #[derive(Debug, Clone)]
 pub struct Selection {
@@ -45,16 +76,21 @@ pub struct Selection {
     pub tier: Tier,
     /// Only tests whose name has this word run. With the quick tier, all test programs are searched for them.
     pub word: Option<String>,
+    /// Only this part of those tests runs.
+    pub part: Part,
 }
 
 impl Selection {
+    pub(super) fn build(&self) -> Build {
+        match (self.tier, &self.word) {
+            (Tier::Quick, None) => Build::Quick,
+            _ => Build::Whole,
+        }
+    }
+
     fn contains(&self, program: &Program, test: &str, reason: Option<&str>) -> bool {
         let is_in_tier = match self.tier {
-            Tier::Quick if self.word.is_none() => {
-                quick_tier::filters(&program.source).is_some_and(|words| {
-                    words.is_empty() || words.iter().any(|word| test.contains(word))
-                })
-            }
+            Tier::Quick if self.word.is_none() => quick_tier::contains(&program.source, test),
             Tier::Quick | Tier::All => true,
             Tier::Long => {
                 let is_scalable = |(path, word): &(&str, &str)| {
@@ -83,11 +119,12 @@ impl Selection {
         summary: &mut Summary,
     ) -> Vec<Batch<'a>> {
         let mut batches = Vec::new();
+        let mut turns = (0..self.part.count).cycle();
         for program in programs {
             let mut tests = Vec::new();
             for (test, reason) in &program.tests {
                 let reason = reason.as_deref();
-                if !self.contains(program, test, reason) {
+                if !self.contains(program, test, reason) || turns.next() != Some(self.part.index) {
                     continue;
                 }
                 match reason.map_or(Decision::Run, |reason| self.decide(reason, needs)) {

@@ -11,7 +11,7 @@ const UNSAFE: &[&str] = &[
     "xtask/dev/src/sys.rs",
     "testing/fuzz/src/memory.rs",
     "crates/node/src/handle/mod.rs",
-    "crates/server/src/main.rs",
+    "crates/server/src/program.rs",
     "crates/server/src/process/allocator.rs",
     "crates/server/src/telemetry/log/local_time.rs",
     "testing/testkit/src/ports.rs",

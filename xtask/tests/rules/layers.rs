@@ -28,7 +28,7 @@ pub const PURE_CRATES: &[&str] = &[
 pub const IO_CRATES: &[&str] = &["os", "net", "wal", "bolt", "peer", "http2", "tls", "token"];
 /// The programs and their libraries.
 const PROGRAM_CRATES: &[&str] = &[
-    "node", "server", "client", "cli", "console", "ctl", "utl", "proxy", "backup",
+    "node", "server", "client", "cli", "console", "ctl", "utl", "proxy", "backup", "install",
 ];
 /// Tools and tests. Nothing that ships depends on them.
 const NEVER_SHIPPED: &[&str] = &[
@@ -77,7 +77,11 @@ const LAYERS: [&[&str]; 4] = [PURE_CRATES, IO_CRATES, PROGRAM_CRATES, NEVER_SHIP
 
 /// Returns the directory name of a crate of the workspace.
 fn directory(package: &str) -> Option<String> {
-    let name = (package.strip_prefix("ferrite-")).or((package == "xtask").then_some(package))?;
+    let name = match package {
+        "ferrite" => "install",
+        "xtask" => package,
+        _ => package.strip_prefix("ferrite-")?,
+    };
     Some(name.replace('-', "_"))
 }
 
@@ -201,7 +205,8 @@ fn the_names_that_the_rules_look_for_exist() {
     let bugs = shipped.filter(|line| line.text.contains(INJECTED_BUG));
     assert!(bugs.count() > 20, "few files contain {INJECTED_BUG}");
     for name in [PURE_CRATES, IO_CRATES, PROGRAM_CRATES].concat() {
-        let manifest = format!("crates/{name}/Cargo.toml");
+        let parent = if name == "install" { "" } else { "crates/" };
+        let manifest = format!("{parent}{name}/Cargo.toml");
         assert!(
             files.iter().any(|(path, _)| *path == manifest),
             "{manifest}"

@@ -6,6 +6,7 @@ use super::{File, has_word, imports};
 
 /// The folders of `crates/server/src`. Each may import only those after it.
 const SERVER: &[&str] = &[
+    "program",
     "proxy",
     "process",
     "http",

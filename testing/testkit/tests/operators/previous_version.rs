@@ -2,19 +2,25 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::ServerKind::{self, Ferrite, Ferrite02, PreviousFerrite};
+use ferrite_testkit::ServerKind::{self, Ferrite, Ferrite02, Ferrite03, PreviousFerrite};
 use ferrite_testkit::{Cluster, WAIT_TIMEOUT, Workload};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs FERRITE_PREVIOUS"]
+#[ignore = "long run, needs FERRITE_PREVIOUS"]
 async fn members_are_upgraded_and_downgraded_one_by_one_under_load() {
     upgrade_and_downgrade(PreviousFerrite).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs FERRITE_0_2"]
+#[ignore = "long run, needs FERRITE_0_2"]
 async fn members_of_0_2_are_upgraded_and_downgraded_one_by_one_under_load() {
     upgrade_and_downgrade(Ferrite02).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs FERRITE_0_3"]
+async fn members_of_0_3_are_upgraded_and_downgraded_one_by_one_under_load() {
+    upgrade_and_downgrade(Ferrite03).await;
 }
 
 /// The cluster goes up twice, so that the second upgrade meets the files of the first one after the old version has written.

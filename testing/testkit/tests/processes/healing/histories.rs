@@ -285,7 +285,7 @@ async fn a_restored_member_with_roles_and_no_key_does_not_count_as_empty() {
 }
 
 #[tokio::test]
-#[ignore = "needs FERRITE_0_2"]
+#[ignore = "long run, needs FERRITE_0_2"]
 async fn a_restore_that_has_met_a_leader_of_an_older_program_stays_usable() {
     let _shared = beside_others().await;
     let builder = Cluster::builder().kinds(&[Ferrite02; 3]);

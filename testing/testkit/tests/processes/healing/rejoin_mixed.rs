@@ -72,7 +72,7 @@ async fn two_members_rejoin_beside_etcd_3_7() {
 }
 
 #[tokio::test]
-#[ignore = "needs FERRITE_0_2"]
+#[ignore = "long run, needs FERRITE_0_2"]
 async fn each_version_rejoins_under_a_leader_of_the_other() {
     let _shared = beside_others().await;
     let cluster = mixed(&[Ferrite, Ferrite02, Ferrite02]).await;
@@ -82,7 +82,7 @@ async fn each_version_rejoins_under_a_leader_of_the_other() {
 }
 
 #[tokio::test]
-#[ignore = "needs FERRITE_0_2, ETCD_36_DIR"]
+#[ignore = "long run, needs FERRITE_0_2, ETCD_36_DIR"]
 async fn a_member_does_not_ask_a_leader_that_would_mislead_an_old_etcd() {
     let _shared = beside_others().await;
     let cluster = mixed(&[Ferrite, Ferrite02, Etcd36]).await;
@@ -97,7 +97,7 @@ async fn a_member_does_not_ask_a_leader_that_would_mislead_an_old_etcd() {
 }
 
 #[tokio::test]
-#[ignore = "needs FERRITE_0_2"]
+#[ignore = "long run, needs FERRITE_0_2"]
 async fn a_cluster_from_an_upgrade_is_told_from_a_second_bootstrap() {
     let _shared = beside_others().await;
     let cluster = mixed(&[Ferrite02; 3]).await;

@@ -162,7 +162,7 @@ async fn a_member_without_space_for_two_databases_keeps_its_own_and_waits() {
 }
 
 #[tokio::test]
-#[ignore = "needs FERRITE_0_2"]
+#[ignore = "long run, needs FERRITE_0_2"]
 async fn members_of_this_version_and_of_0_2_repair_each_other() {
     let _shared = beside_others().await;
     let cluster = Cluster::builder()

@@ -162,7 +162,7 @@ async fn lease_requests_share_their_connections_to_a_leader_of_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs FERRITE_0_2"]
+#[ignore = "long run, needs FERRITE_0_2"]
 async fn lease_requests_share_their_connections_to_a_leader_of_ferrite_0_2() {
     assert_connections_are_kept(ServerKind::Ferrite02).await;
 }

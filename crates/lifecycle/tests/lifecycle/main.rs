@@ -1,0 +1,5 @@
+//! The tests of `ferrite-lifecycle` through its public interface. They are one program, because each program takes time to link.
+
+mod history;
+mod removal;
+mod repair;

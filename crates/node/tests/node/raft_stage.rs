@@ -1,0 +1,553 @@
+//! What the raft stage ties to one term: proposals that are valid only in it or wait for a transfer, and the mark of an early election.
+
+use bytes::Bytes;
+use ferrite_fixtures as fixtures;
+use ferrite_node::stage::raft::{Effects, Input, Params, Persisted, Proposal, RaftStage};
+use ferrite_proto::raftpb::{
+    ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState, MessageType,
+};
+use ferrite_proto::{LogIndex, MemberId, Term};
+use ferrite_raft::{Config, MemStorage, RawNode};
+use ferrite_witness::Report;
+use prost::Message as _;
+
+type Stage = RaftStage<()>;
+
+fn stage(voters: Vec<MemberId>) -> Stage {
+    let storage = MemStorage::with_conf_state(ConfState {
+        voters,
+        ..ConfState::default()
+    });
+    let config = Config {
+        id: MemberId(1),
+        async_storage_writes: true,
+        check_quorum: true,
+        pre_vote: true,
+        counts_late_votes: true,
+        step_down_on_removal: true,
+        seed: 7,
+        ..Config::default()
+    };
+    let core = RawNode::new(config, storage).unwrap();
+    let params = Params {
+        id: MemberId(1),
+        election_ticks: 10,
+        read_retry_ticks: 5,
+        hold_ticks: 70,
+        catchup_entries: 100,
+        log_bytes_max: 1 << 20,
+        pre_vote: true,
+        priority: 1,
+        first_read_context: 1,
+        catch_up: ferrite_node::stage::raft::CatchUpLimits {
+            bytes: u64::MAX,
+            idle_ticks: 300,
+        },
+    };
+    RaftStage::new(core, HardState::default(), params)
+}
+
+/// Handles one input. All writes that result from it are durable at once.
+fn settle(stage: &mut Stage, input: Input<()>) -> Effects<()> {
+    let mut all = stage.step([input]);
+    let mut jobs = std::mem::take(&mut all.persist);
+    while !jobs.is_empty() {
+        let done: Vec<_> = jobs
+            .drain(..)
+            .map(|job| {
+                Input::Persisted(Persisted {
+                    hard_state: job.hard_state,
+                    entries: job.entries,
+                    snapshot: job.snapshot,
+                    responses: job.responses,
+                })
+            })
+            .collect();
+        let mut more = stage.step(done);
+        jobs = std::mem::take(&mut more.persist);
+        all.apply.append(&mut more.apply);
+        all.dropped.append(&mut more.dropped);
+    }
+    all
+}
+
+fn tick() -> Input<()> {
+    Input::Tick
+}
+
+fn propose(term: Term, id: u64) -> Input<()> {
+    let data = Bytes::from(format!("request {id}"));
+    let proposal = Proposal { id, data };
+    Input::ProposeInTerm {
+        term,
+        proposal,
+        leases: Default::default(),
+    }
+}
+
+fn applied(effects: &Effects<()>) -> Vec<Bytes> {
+    let entries = effects.apply.iter().flat_map(|job| &job.entries);
+    entries.map(|entry| entry.data.clone()).collect()
+}
+
+#[test]
+fn a_leader_accepts_a_term_bound_proposal_only_in_that_term() {
+    let mut stage = stage(vec![MemberId(1)]);
+    let early = settle(&mut stage, propose(Term::ZERO, 1));
+    assert_eq!(early.dropped, [1], "nobody leads");
+    for _ in 0..100 {
+        settle(&mut stage, tick());
+    }
+    assert!(stage.leadership().is_leader);
+    let term = stage.leadership().term;
+    let now = settle(&mut stage, propose(term, 2));
+    assert_eq!(applied(&now), ["request 2"]);
+    assert!(now.dropped.is_empty());
+    for (other, id) in [(term - 1, 3), (term + 1, 4)] {
+        let effects = settle(&mut stage, propose(other, id));
+        assert_eq!(effects.dropped, [id]);
+        assert!(applied(&effects).is_empty());
+    }
+}
+
+#[test]
+fn a_term_bound_proposal_is_dropped_without_a_leader() {
+    let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+    let effects = settle(&mut stage, propose(Term::ZERO, 1));
+    assert_eq!(effects.dropped, [1]);
+    assert!(effects.send.is_empty());
+}
+
+fn message(kind: MessageType, from: MemberId, term: Term) -> Input<()> {
+    Input::Peer(fixtures::message(kind, from, MemberId(1), term))
+}
+
+/// The leader extends the leases when it applies its first entry, so it must know of the early election until then.
+#[test]
+fn an_election_stays_early_while_its_first_commit_is_late() {
+    let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+    settle(
+        &mut stage,
+        message(MessageType::MsgHeartbeat, MemberId(3), Term(1)),
+    );
+    settle(&mut stage, Input::Stopped(MemberId(3)));
+    settle(
+        &mut stage,
+        message(MessageType::MsgPreVoteResp, MemberId(2), Term(2)),
+    );
+    settle(
+        &mut stage,
+        message(MessageType::MsgVoteResp, MemberId(2), Term(2)),
+    );
+    for _ in 0..30 {
+        settle(&mut stage, tick());
+        settle(
+            &mut stage,
+            message(MessageType::MsgHeartbeatResp, MemberId(2), Term(2)),
+        );
+    }
+    assert!(stage.leadership().is_leader && stage.leadership().is_early);
+    settle(
+        &mut stage,
+        message(MessageType::MsgHeartbeat, MemberId(2), Term(3)),
+    );
+    assert!(!stage.leadership().is_early);
+}
+
+/// Member 1 leads, and transfers the leadership to member 2, which does not respond.
+fn transferring() -> Stage {
+    let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+    for input in [
+        message(MessageType::MsgHeartbeat, MemberId(3), Term(1)),
+        Input::Stopped(MemberId(3)),
+        message(MessageType::MsgPreVoteResp, MemberId(2), Term(2)),
+        message(MessageType::MsgVoteResp, MemberId(2), Term(2)),
+        Input::TransferLeader(MemberId(2)),
+    ] {
+        settle(&mut stage, input);
+    }
+    assert_eq!(stage.core().basic_status().lead_transferee, MemberId(2));
+    stage
+}
+
+fn forward(entry: Entry) -> Input<()> {
+    let mut message = fixtures::message(MessageType::MsgProp, MemberId(2), MemberId(1), Term(2));
+    message.entries.push(entry);
+    Input::Peer(message)
+}
+
+/// Lets the transfer time out, handles `next` in the same step, and returns the data of the new entries.
+fn fail_transfer(stage: &mut Stage, next: Input<()>) -> Vec<Bytes> {
+    let alive = message(MessageType::MsgHeartbeatResp, MemberId(2), Term(2));
+    let ticks = (0..10).map(|_| tick());
+    let effects = stage.step([alive].into_iter().chain(ticks).chain([next]));
+    let entries = effects.persist.iter().flat_map(|job| &job.entries);
+    entries.map(|entry| entry.data.clone()).collect()
+}
+
+fn removal_of(node_id: MemberId) -> ConfChange {
+    ConfChange {
+        change_type: ConfChangeType::ConfChangeRemoveNode as i32,
+        node_id,
+        ..ConfChange::default()
+    }
+}
+
+fn numbered(number: u32) -> Entry {
+    Entry {
+        data: number.to_string().into(),
+        ..Entry::default()
+    }
+}
+
+#[test]
+fn forwarded_proposals_keep_their_order_through_a_failed_transfer() {
+    let mut stage = transferring();
+    let held = stage.step((0..300).map(numbered).map(forward));
+    assert!(held.persist.is_empty());
+    let expected: Vec<_> = (0..=300).map(|it| numbered(it).data).collect();
+    assert_eq!(fail_transfer(&mut stage, forward(numbered(300))), expected);
+}
+
+#[test]
+fn a_failed_transfer_does_not_let_the_leader_with_the_only_copy_be_removed() {
+    let mut stage = transferring();
+    let kind = MessageType::MsgHeartbeatResp;
+    let mut from_witness = fixtures::message(kind, MemberId(3), MemberId(1), Term(2));
+    from_witness.commit = LogIndex::MAX;
+    let removal = Entry {
+        entry_type: EntryType::EntryConfChange as i32,
+        data: removal_of(MemberId(1)).encode_to_vec().into(),
+        ..Entry::default()
+    };
+    stage.step([Input::Peer(from_witness), forward(removal)]);
+    assert_eq!(fail_transfer(&mut stage, forward(numbered(1))), ["1"]);
+}
+
+#[test]
+fn each_transfer_holds_64_mib_of_forwarded_proposals() {
+    let mut stage = transferring();
+    let large = Entry {
+        data: vec![0; 1 << 20].into(),
+        ..Entry::default()
+    };
+    for _ in 0..2 {
+        stage.step(std::iter::repeat_n(large.clone(), 70).map(forward));
+        let next = Input::TransferLeader(MemberId(2));
+        assert_eq!(fail_transfer(&mut stage, next).len(), 64);
+    }
+}
+
+/// Changes that waited would all have been checked against one membership, and together they could cost the quorum.
+#[test]
+fn a_leader_refuses_a_membership_change_during_a_transfer() {
+    let mut stage = transferring();
+    let change = Input::ProposeConfChange(removal_of(MemberId(3)));
+    assert_eq!(stage.step([change]).dropped.len(), 1);
+    assert!(fail_transfer(&mut stage, tick()).is_empty());
+}
+
+/// A leader of etcd up to 3.6 would take an old acknowledgement for that of the repetition.
+#[test]
+fn a_repeated_read_has_a_new_context_and_either_response_confirms_it() {
+    for answered in 0..2 {
+        let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+        let heartbeat = message(MessageType::MsgHeartbeat, MemberId(3), Term(1));
+        settle(&mut stage, heartbeat);
+        let inputs = std::iter::once(Input::Read(())).chain((0..5).map(|_| tick()));
+        let requests: Vec<_> = inputs.flat_map(|input| stage.step([input]).send).collect();
+        assert_eq!(requests.len(), 2);
+        assert_ne!(requests[0].entries, requests[1].entries);
+        let kind = MessageType::MsgReadIndexResp;
+        let mut response = fixtures::message(kind, MemberId(3), MemberId(1), Term(1));
+        response.entries.clone_from(&requests[answered].entries);
+        assert_eq!(stage.step([Input::Peer(response)]).reads_ready.len(), 1);
+    }
+}
+
+/// A torn write can keep entries without the commit index that came with them.
+#[test]
+fn a_member_with_two_changes_in_its_log_applies_the_first_before_it_campaigns() {
+    let mut stage = stage((1..=5).map(MemberId).collect());
+    let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));
+    append.entries.extend([1, 2].map(|index| Entry {
+        entry_type: EntryType::EntryConfChange as i32,
+        ..fixtures::entry(
+            LogIndex(index),
+            Term(1),
+            removal_of(MemberId(6 - index)).encode_to_vec(),
+        )
+    }));
+    let first = append.entries[0].data.clone();
+    settle(&mut stage, Input::Peer(append));
+    let mut all_applied = Vec::new();
+    for input in std::iter::once(Input::Stopped(MemberId(2))).chain((0..20).map(|_| tick())) {
+        let effects = settle(&mut stage, input);
+        assert!(effects.send.is_empty(), "{:?}", effects.send);
+        all_applied.extend(applied(&effects));
+    }
+    assert_eq!(all_applied, [first]);
+}
+
+/// After a crash the member would have a committed entry under an older term, whose leader may still send another one.
+#[test]
+fn an_entry_is_applied_only_when_the_term_of_its_commit_is_stored() {
+    let mut stage = stage((1..=5).map(MemberId).collect());
+    let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));
+    append
+        .entries
+        .push(fixtures::entry(LogIndex(1), Term(1), "old"));
+    settle(&mut stage, Input::Peer(append));
+    let kind = MessageType::MsgHeartbeat;
+    let mut heartbeat = fixtures::message(kind, MemberId(2), MemberId(1), Term(3));
+    heartbeat.commit = LogIndex(1);
+    assert!(applied(&stage.clone().step([Input::Peer(heartbeat.clone())])).is_empty());
+    assert_eq!(
+        applied(&settle(&mut stage, Input::Peer(heartbeat))),
+        ["old"]
+    );
+}
+
+#[test]
+fn a_held_change_is_dropped_when_its_caller_has_left() {
+    for is_waiting in [true, false] {
+        let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+        let change = Input::ProposeConfChange(removal_of(MemberId(3)));
+        stage.step_for_clients([change], |_| is_waiting);
+        let heartbeat = message(MessageType::MsgHeartbeat, MemberId(2), Term(1));
+        let sent = stage
+            .step_for_clients([heartbeat, tick()], |_| is_waiting)
+            .send;
+        assert_eq!(
+            sent.iter().any(|it| it.msg_type() == MessageType::MsgProp),
+            is_waiting
+        );
+    }
+}
+
+#[test]
+fn a_held_change_is_not_proposed_after_another_change() {
+    let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+    let [first, second] = [1, 2].map(|id| {
+        let removal = removal_of(MemberId(3));
+        Input::ProposeConfChange(ConfChange { id, ..removal })
+    });
+    assert!(stage.step([first, second]).dropped.is_empty());
+    let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));
+    append.entries.push(Entry {
+        index: LogIndex(1),
+        term: Term(1),
+        entry_type: EntryType::EntryConfChange as i32,
+        data: removal_of(MemberId(2)).encode_to_vec().into(),
+    });
+    assert_eq!(stage.step([Input::Peer(append), tick()]).dropped, [1, 2]);
+
+    // The other change is in the log before this one is checked.
+    stage.step([Input::Stopped(MemberId(2))]);
+    stage.step([Input::ProposeConfChange(removal_of(MemberId(3)))]);
+    let heartbeat = message(MessageType::MsgHeartbeat, MemberId(2), Term(1));
+    assert_eq!(stage.step([heartbeat, tick()]).dropped.len(), 1);
+}
+
+#[test]
+fn a_late_vote_elects_a_candidate_but_not_a_former_leader() {
+    let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+    let begin_pre_vote = |stage: &mut Stage| {
+        for _ in 0..50 {
+            settle(stage, tick());
+        }
+        let role = stage.core().basic_status().soft_state.state;
+        assert_eq!(role, ferrite_raft::StateRole::PreCandidate);
+    };
+    begin_pre_vote(&mut stage);
+    let pre_vote = message(MessageType::MsgPreVoteResp, MemberId(2), Term(1));
+    settle(&mut stage, pre_vote);
+    // The second vote comes after the leader has stepped down for the lack of a quorum.
+    for (voter, leads) in [(2, true), (3, false)] {
+        begin_pre_vote(&mut stage);
+        let vote = message(MessageType::MsgVoteResp, MemberId(voter), Term(1));
+        settle(&mut stage, vote);
+        assert_eq!(stage.leadership().is_leader, leads);
+    }
+}
+
+/// A follower that the leader does not hear.
+const AWAY: Option<Report> = None;
+
+/// A follower of etcd.
+const ETCD: Option<Report> = Some(Report {
+    write_ticks: 0,
+    candidates: None,
+});
+
+/// A follower whose writes take this many ticks, and that this many voters ask for its vote.
+fn follower(write_ticks: u64, candidates: usize) -> Option<Report> {
+    Some(Report {
+        write_ticks: write_ticks as usize,
+        candidates: Some(candidates),
+    })
+}
+
+/// A leader of this many voters, whose followers have its whole log.
+struct Led {
+    stage: Stage,
+    /// The write that hangs, if any.
+    unfinished: Vec<ferrite_node::stage::raft::PersistJob>,
+}
+
+/// What a leader has done about its disks, and after how many ticks.
+#[derive(Debug, PartialEq, Eq)]
+enum Reaction {
+    Stays,
+    TransfersTo(u64, u64),
+    StepsDown(u64),
+}
+
+impl Led {
+    fn new(voters: u64) -> Led {
+        let mut stage = stage((1..=voters).map(MemberId).collect());
+        settle(&mut stage, Input::AdvanceTicks(20));
+        for kind in [MessageType::MsgPreVoteResp, MessageType::MsgVoteResp] {
+            for from in 2..=voters {
+                settle(&mut stage, message(kind, MemberId(from), Term(1)));
+            }
+        }
+        for from in (2..=voters).map(MemberId) {
+            let mut stored = fixtures::message(MessageType::MsgAppResp, from, MemberId(1), Term(1));
+            stored.index = stage.core().last_index();
+            settle(&mut stage, Input::Peer(stored));
+        }
+        assert!(stage.leadership().is_leader);
+        let unfinished = Vec::new();
+        Led { stage, unfinished }
+    }
+
+    fn hang(&mut self) {
+        self.unfinished = self.stage.step([propose(Term(1), 1)]).persist;
+    }
+
+    /// Runs for this many ticks. `stated` gives the report of each follower at a tick.
+    fn run(&mut self, ticks: u64, stated: impl Fn(u64) -> Vec<Option<Report>>) -> Reaction {
+        for now in 0..ticks {
+            for (from, report) in (2..).map(MemberId).zip(stated(now)) {
+                let kind = MessageType::MsgHeartbeatResp;
+                let mut response = fixtures::message(kind, from, MemberId(1), Term(1));
+                report.inspect(|it| it.write(&mut response));
+                self.stage.step(report.map(|_| Input::Peer(response)));
+            }
+            match self.unfinished.is_empty() {
+                true => drop(settle(&mut self.stage, tick())),
+                false => drop(self.stage.step([tick()])),
+            }
+            match self.stage.core().basic_status().lead_transferee {
+                _ if !self.stage.leadership().is_leader => return Reaction::StepsDown(now),
+                MemberId::NONE => {}
+                to => return Reaction::TransfersTo(to.0, now),
+            }
+        }
+        Reaction::Stays
+    }
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_hands_over_when_that_gains_an_election_timeout() {
+    let quick = follower(0, 0);
+    for (followers, expected) in [
+        (vec![quick, quick], Reaction::TransfersTo(3, 10)),
+        (
+            vec![follower(5, 0), follower(23, 0)],
+            Reaction::TransfersTo(3, 33),
+        ),
+        (vec![follower(0, 1), AWAY], Reaction::TransfersTo(2, 10)),
+        (vec![ETCD, AWAY], Reaction::TransfersTo(2, 70)),
+        (vec![quick, AWAY], Reaction::TransfersTo(2, 70)),
+        (vec![quick], Reaction::Stays),
+        (vec![], Reaction::Stays),
+    ] {
+        let mut led = Led::new(followers.len() as u64 + 1);
+        led.hang();
+        assert_eq!(led.run(200, |_| followers.clone()), expected);
+    }
+}
+
+#[test]
+fn a_leader_stays_while_all_disks_hang_and_for_a_moment_after_the_others_have_returned() {
+    for voters in [3, 5] {
+        let mut led = Led::new(voters);
+        led.hang();
+        let all = |ticks| vec![follower(ticks, 0); voters as usize - 1];
+        assert_eq!(led.run(200, all), Reaction::Stays);
+        assert_eq!(led.run(200, |_| all(0)), Reaction::TransfersTo(voters, 9));
+    }
+}
+
+#[test]
+fn a_leader_that_needs_a_slow_follower_hands_over_only_if_another_quorum_is_quicker() {
+    let (quick, asked, slow) = (follower(0, 0), follower(0, 1), follower(60, 1));
+    for (followers, expected) in [
+        (vec![slow, AWAY], Reaction::Stays),
+        (vec![slow, slow], Reaction::Stays),
+        (vec![slow, slow, AWAY, AWAY], Reaction::Stays),
+        (vec![quick, slow, AWAY, AWAY], Reaction::Stays),
+        (vec![ETCD, slow, AWAY], Reaction::TransfersTo(2, 9)),
+        (vec![asked, slow, AWAY], Reaction::TransfersTo(2, 9)),
+        (vec![slow, asked, AWAY, AWAY], Reaction::TransfersTo(3, 9)),
+        (vec![ETCD, follower(69, 0), AWAY], Reaction::Stays),
+        (
+            vec![ETCD, follower(70, 0), AWAY],
+            Reaction::TransfersTo(2, 9),
+        ),
+    ] {
+        let mut led = Led::new(followers.len() as u64 + 1);
+        assert_eq!(led.run(900, |_| followers.clone()), expected);
+    }
+}
+
+#[test]
+fn a_voter_that_asks_the_leader_too_is_no_reason_to_hand_over() {
+    let mut led = Led::new(4);
+    for _ in 0..20 {
+        led.stage
+            .step([message(MessageType::MsgPreVote, MemberId(4), Term(2))]);
+        let followers = |_| vec![follower(0, 1), follower(25, 1), AWAY];
+        assert_eq!(led.run(15, followers), Reaction::Stays);
+    }
+}
+
+#[test]
+fn a_leader_does_not_count_its_own_slow_write_against_silent_followers_of_etcd() {
+    for (followers, stays) in [(ETCD, true), (follower(0, 0), false)] {
+        let mut led = Led::new(3);
+        assert_eq!(led.run(1, |_| vec![followers; 2]), Reaction::Stays);
+        led.hang();
+        assert_eq!(led.run(65, |_| vec![AWAY; 2]) == Reaction::Stays, stays);
+        assert!(matches!(
+            led.run(30, |_| vec![AWAY; 2]),
+            Reaction::StepsDown(_)
+        ));
+    }
+}
+
+/// The write has no entry: it is that of a new term.
+#[test]
+fn a_follower_whose_write_hangs_falls_silent_only_towards_a_leader_that_reads_no_reports() {
+    for (does_leader_read, voters, is_asked, answers) in [
+        (true, 4, true, 90),
+        (false, 4, true, 10),
+        (false, 4, false, 70),
+        (false, 3, true, 70),
+    ] {
+        let mut stage = stage((1..=voters).map(MemberId).collect());
+        let asks = || is_asked.then(|| message(MessageType::MsgPreVote, MemberId(3), Term(2)));
+        let mut heartbeat =
+            fixtures::message(MessageType::MsgHeartbeat, MemberId(2), MemberId(1), Term(1));
+        heartbeat.reject = does_leader_read;
+        stage.step([Input::Peer(heartbeat.clone())]);
+        let stated: Vec<usize> = (0..90)
+            .map(|_| [tick(), Input::Peer(heartbeat.clone())])
+            .flat_map(|inputs| stage.step(inputs.into_iter().chain(asks())).send)
+            .map(|response| Report::read(&response).write_ticks)
+            .collect();
+        assert_eq!(stated, Vec::from_iter(0..answers));
+    }
+}

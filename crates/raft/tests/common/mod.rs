@@ -1,6 +1,0 @@
-//! Shared by the tests: scripts that drive a group of members, and the text format of their output.
-#![allow(dead_code)] // each test binary uses its part
-
-pub mod describe;
-pub mod env;
-pub mod script;

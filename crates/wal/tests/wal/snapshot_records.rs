@@ -1,0 +1,130 @@
+//! Which snapshot records count, in the logs that Ferrite and etcd leave after crashes.
+
+use std::path::Path;
+
+use ferrite_proto::{LogIndex, MemberId, Term};
+use ferrite_wal::Wal;
+use ferrite_wal::memfs::MemFs;
+
+#[derive(Debug, Clone, Copy)]
+enum Write {
+    /// The first index, the last one and the term.
+    Entries(u64, u64, u64),
+    Commit(u64),
+    /// The index and the term.
+    Record(u64, u64),
+    /// A start that revokes the waiting records.
+    Restart,
+}
+use Write::{Commit, Entries, Record, Restart};
+
+use crate::common::{DIR, disk, entry, metadata, options, snapshot, state};
+
+/// Writes a log that begins with the entries 1 to 9 of term 1 and a snapshot at entry 2.
+fn written(writes: &[Write]) -> MemFs {
+    let (fs, dir) = (disk(1), Path::new(DIR));
+    let mut wal = Wal::create(dir, &metadata(), options(&fs, 1 << 20)).expect("creates");
+    for write in [Entries(1, 9, 1), Commit(3), Record(2, 1)]
+        .iter()
+        .chain(writes)
+    {
+        let saved = match *write {
+            Entries(first, last, term) => (first..=last).try_for_each(|index| {
+                wal.save(None, &[entry(LogIndex(index), Term(term), b"")], true)
+            }),
+            Commit(index) => wal.save(
+                Some(&state(Term(4), MemberId(11), LogIndex(index))),
+                &[],
+                true,
+            ),
+            Record(index, term) => wal.save_snapshot(&snapshot(LogIndex(index), Term(term))),
+            Restart => {
+                drop(wal);
+                let start = Wal::newest_valid_snapshot_on(&fs, dir)
+                    .expect("reads")
+                    .expect("a record");
+                (wal, _) = Wal::open(dir, &start, options(&fs, 1 << 20)).expect("opens");
+                wal.revoke_waiting_snapshots(&start)
+            }
+        };
+        saved.expect("saves");
+    }
+    fs
+}
+
+/// Checks that all readers agree on the starting points, and on the last index of the log.
+#[track_caller]
+fn check(writes: &[Write], starting_points: &[u64], last: u64) {
+    let (fs, dir) = (written(writes), Path::new(DIR));
+    let records = Wal::valid_snapshots_on(&fs, dir).expect("reads");
+    assert_eq!(
+        Vec::from_iter(records.iter().map(|it| it.index.0)),
+        starting_points
+    );
+    let newest = Wal::newest_valid_snapshot_on(&fs, dir).expect("reads");
+    assert_eq!(newest.as_ref(), records.last());
+    for record in &records {
+        let log = Wal::read_on(&fs, dir, record).expect("reads");
+        assert_eq!(record.index.0 + log.entries.len() as u64, last);
+    }
+    for (index, damaged) in [(last, 0), (last + 1, 1)] {
+        let found = ferrite_wal::verify(&fs, dir, LogIndex(index), &mut || ()).expect("reads");
+        assert_eq!(found.len(), damaged, "{found:?}");
+    }
+}
+
+#[test]
+fn a_leaders_snapshot_ends_the_earlier_starting_points() {
+    check(&[Commit(5), Record(5, 1)], &[0, 2, 5], 9);
+    check(&[Record(50, 2), Commit(50)], &[50], 50);
+    check(&[Record(5, 2), Commit(5), Entries(6, 12, 2)], &[5], 12);
+}
+
+#[test]
+fn a_record_that_counts_is_never_revoked() {
+    let installed = [Record(50, 2), Record(30, 2), Commit(30), Entries(31, 32, 2)];
+    check(&[&installed[..], &[Record(50, 2)]].concat(), &[30], 32);
+}
+
+#[test]
+fn a_late_record_of_etcds_own_snapshot_does_not_hide_a_leaders() {
+    let (leaders, own) = (Record(50, 2), Record(3, 1));
+    check(&[leaders, Commit(50), own, Entries(51, 52, 2)], &[50], 52);
+    check(&[leaders, own, Commit(50)], &[50], 50);
+    check(&[leaders, own, Entries(51, 52, 2), Commit(51)], &[50], 52);
+}
+
+#[test]
+fn a_revoked_record_does_not_count_when_the_old_log_passes_it() {
+    // `--force-new-cluster` of Ferrite 0.3.0 has written the same repetition.
+    for revocation in [Restart, Record(2, 1)] {
+        for index in [5, 9, 10, 11] {
+            check(
+                &[Record(index, 2), revocation, Entries(10, 12, 3), Commit(12)],
+                &[0, 2],
+                12,
+            );
+        }
+        check(&[Record(5, 2), revocation, Commit(9)], &[0, 2], 9);
+        check(
+            &[Record(5, 2), revocation, Commit(9), Record(5, 1)],
+            &[0, 2, 5],
+            9,
+        );
+        check(
+            &[Record(50, 2), revocation, Record(50, 2), Commit(50)],
+            &[50],
+            50,
+        );
+    }
+}
+
+/// etcd starts from such a record, and may then purge the segments before it.
+#[test]
+fn a_record_that_no_start_has_revoked_counts_when_the_log_passes_it() {
+    check(
+        &[Record(11, 2), Entries(10, 12, 2), Commit(12)],
+        &[0, 2, 11],
+        12,
+    );
+}
