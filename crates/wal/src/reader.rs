@@ -23,7 +23,7 @@ const READ_BYTES: usize = 256 * 1024;
 /// Number of the types of entries.
 const ENTRY_TYPES: u64 = 3;
 
-/// The part that is malformed if a segment has lost its first records.
+/// The part that is malformed if the last segment has lost its first records.
 pub(crate) const SEGMENT: &str = "segment";
 
 /// The contents of a log after a snapshot.
@@ -166,6 +166,16 @@ impl Item<'_> {
     }
 }
 
+/// The error for a segment that ends at `offset`, before its metadata record.
+pub(crate) fn lost_header(file: &Path, offset: u64) -> Error {
+    Error::Malformed {
+        file: file.to_path_buf(),
+        offset,
+        what: SEGMENT,
+        detail: "it ends before its metadata record, so its entries are lost".into(),
+    }
+}
+
 /// Reads the records of several segments in order.
 pub(crate) struct LogReader {
     files: std::vec::IntoIter<(Arc<Path>, Box<dyn LogFile>)>,
@@ -276,19 +286,10 @@ impl Segment {
         }
     }
 
-    fn lost_header(&self, offset: u64) -> Error {
-        Error::Malformed {
-            file: self.path.to_path_buf(),
-            offset,
-            what: SEGMENT,
-            detail: "it ends before its metadata record, so its entries are lost".into(),
-        }
-    }
-
     fn cut_short(&self, offset: u64, length: u64, left: u64) -> Error {
         let file = self.path.to_path_buf();
         if self.last && !self.has_header.get() {
-            self.lost_header(offset)
+            lost_header(&file, offset)
         } else if self.last {
             let detail = format!("a record of {length} bytes, {left} bytes left");
             Error::UnexpectedEof {
@@ -378,11 +379,9 @@ impl LogReader {
             }
             if segment.last {
                 segment.check_last_frame(self.good, 0, self.crc)?;
-            }
-            if !segment.has_header.get() {
-                return Err(segment.lost_header(self.good));
-            }
-            if segment.last {
+                if !segment.has_header.get() {
+                    return Err(lost_header(&segment.path, self.good));
+                }
                 // Keep the segment: appending continues at this position.
                 return Ok(None);
             }

@@ -59,6 +59,14 @@ pub fn verify(
     Ok(damaged)
 }
 
+/// Judges a segment that has ended with this many of its leading records missing. A start passes over it, and may then miss entries.
+fn with_header(path: &Path, missing: usize) -> Result<(), Error> {
+    match missing {
+        0 => Ok(()),
+        _ => Err(reader::lost_header(path, 0)),
+    }
+}
+
 /// Reads the first of `segments`. The first record of the second one proves that the first one is complete.
 fn verify_segment(
     fs: &dyn Fs,
@@ -79,10 +87,10 @@ fn verify_segment(
     let end = loop {
         let item = match reader.next() {
             Ok(Some(item)) if *item.file == *path => item,
-            Ok(Some(_)) => return Ok(()),
+            Ok(Some(_)) => return with_header(&path, leading.len()),
             // The next segment is reported in its turn.
             Err(Error::Malformed { file, what, .. }) if what == reader::SEGMENT && file != path => {
-                return Ok(());
+                return with_header(&path, leading.len());
             }
             end => break end.map(drop),
         };

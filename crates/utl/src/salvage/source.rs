@@ -68,11 +68,17 @@ impl<'a> Source<'a> {
                 report.note("a meta page is damaged: unless this file is a snapshot, its last commit may be missing");
             }
         }
+        let newest_root = candidates.first().map(|(commit, _)| commit.root);
         candidates.sort_by_key(|(_, found)| found.is_none());
         let mut refusal = None;
         for (commit, found) in candidates {
             match Source::open(file, commit, found, log) {
-                Ok(source) => return Ok(source),
+                Ok(source) => {
+                    if Some(commit.root) != newest_root {
+                        report.note("an earlier commit and the log were used: if the log has lost its end, the last writes are missing");
+                    }
+                    return Ok(source);
+                }
                 // An earlier commit and this log would lack writes that this commit has.
                 Err(error @ SalvageError::Log { .. }) => return Err(refusal.unwrap_or(error)),
                 Err(error) => refusal = refusal.or(Some(error)),

@@ -697,6 +697,9 @@ fn the_scrub_finds_an_emptied_segment_at_every_position() {
             let mut bytes = Vec::new();
             crc = record::append(&mut bytes, 4, &[], crc);
             crc = record::append(&mut bytes, 1, &metadata().encode_to_vec(), crc);
+            if seq == 1 {
+                crc = record::append(&mut bytes, 5, &start().encode_to_vec(), crc);
+            }
             if seq == emptied {
                 bytes.fill(0);
             }
@@ -708,6 +711,9 @@ fn the_scrub_finds_an_emptied_segment_at_every_position() {
         let damaged = ferrite_wal::verify(&fs, Path::new(DIR), LogIndex::ZERO, &mut || ());
         let damaged = damaged.expect("a result");
         assert_eq!(Vec::from_iter(damaged.iter().map(|it| it.seq)), [emptied]);
+        // A start needs no segment before that of its snapshot.
+        let snapshots = Wal::valid_snapshots_on(&fs, Path::new(DIR));
+        assert_eq!(snapshots.is_ok(), emptied == 0, "{snapshots:?}");
     }
 }
 
