@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::Poll;
 
 use ferrite_apply::Response as Applied;
@@ -15,7 +16,9 @@ use ferrite_proto::etcdserverpb::{
     LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
     ResponseHeader,
 };
+use futures_util::FutureExt as _;
 use futures_util::stream::{self, Stream, StreamExt};
+use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::access::LeaseChecker;
@@ -26,9 +29,11 @@ use crate::grpc::credentials::Caller;
 use crate::grpc::status;
 use crate::telemetry::spans::{SpanContext, number, within};
 
-/// Most groups of one stream that are being renewed; further requests stay unread. Full groups carry 100,000 renewals a second
-/// over a round trip of 80 ms.
-const GROUPS_MAX: usize = 32;
+/// Most renewals of one stream that are in flight; further requests stay unread. They carry 100,000 renewals a second over a round trip
+/// of 80 ms.
+const IN_FLIGHT_MAX: usize = 32 * RENEWALS_MAX;
+/// Most groups that they form. Behind a renewal that waits, the later ones must go on extending their leases, also if they arrive singly.
+const GROUPS_MAX: usize = 512;
 
 /// Renewals of one stream that have arrived together.
 struct Group {
@@ -188,16 +193,21 @@ impl LeaseService {
         caller: &Caller,
         span: Option<&SpanContext>,
     ) -> Result<(), Status> {
+        let room = &Arc::new(Semaphore::new(IN_FLIGHT_MAX));
         let groups = stream::unfold(Some(requests), |requests| async move {
             let mut requests = requests?;
             let group = self.read_group(&mut requests, caller).await;
+            let permit = Arc::clone(room)
+                .acquire_many_owned(group.renewals.len() as u32)
+                .await;
             let rest = group.end.is_none().then_some(requests);
-            Some((group, rest))
+            Some(((group, permit), rest))
         });
         // Without the box the compiler cannot prove that the future of the call may move between threads.
-        let renewed = groups.boxed().map(|group| self.renew_group(group, span));
+        let renewed = (groups.boxed())
+            .map(|(group, permit)| self.renew_group(group, span).map(|done| (done, permit)));
         let mut renewed = pin!(renewed.buffered(GROUPS_MAX));
-        while let Some((header, Group { renewals, end })) = renewed.next().await {
+        while let Some(((header, Group { renewals, end }), _permit)) = renewed.next().await {
             for Renewal { id, ttl } in renewals {
                 let (header, Some(ttl)) = (Some(header), ttl) else {
                     break;

@@ -516,6 +516,36 @@ async fn a_forwarded_renewal_gets_its_answer_from_a_leader_that_stays_two_second
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs failpoints"]
+async fn a_stream_goes_on_renewing_behind_a_renewal_that_waits() {
+    let _turn = beside_others().await;
+    let (cluster, leader, follower) = three_members().await;
+    let slow = cluster.client(leader);
+    calls::grant(&slow, 1, TTL).await;
+    before_entries(&cluster, leader, r#"1*sleep("10m")"#).await;
+    put(&cluster.client(follower), "k", "v").await;
+    let (requests, receiver) = tokio::sync::mpsc::channel(1);
+    let stream = tokio_stream::wrappers::ReceiverStream::new(receiver);
+    let _responses = tokio::spawn(async move { slow.lease().lease_keep_alive(stream).await });
+    let renewed = async || {
+        let metrics = crate::http_get(&cluster.member(leader).endpoint(), "/metrics").await;
+        let mut values = metrics
+            .lines()
+            .filter_map(|it| it.strip_prefix("etcd_debugging_lease_renewed_total "));
+        values.next().and_then(|it| it.parse::<usize>().ok())
+    };
+    // The first lease does not exist. Each later renewal arrives alone.
+    for (count, id) in [2].into_iter().chain([1; 40]).enumerate() {
+        let request = pb::LeaseKeepAliveRequest { id };
+        requests.send(request).await.expect("an open stream");
+        eventually("the lease is renewed", WAIT_TIMEOUT, async || {
+            renewed().await.filter(|it| *it == count)
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
 async fn renewals_that_wait_for_a_slow_leader_delay_no_others() {
     let _turn = beside_others().await;
     let (cluster, leader, follower) = three_members().await;
