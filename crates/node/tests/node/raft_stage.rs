@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use ferrite_fixtures as fixtures;
-use ferrite_node::stage::raft::{Effects, Input, Params, Persisted, Proposal, RaftStage};
+use ferrite_node::stage::raft::{
+    Effects, Input, Params, PersistJob, Persisted, Proposal, RaftStage,
+};
 use ferrite_proto::raftpb::{
     ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState, MessageType,
 };
@@ -47,23 +49,21 @@ fn stage(voters: Vec<MemberId>) -> Stage {
     RaftStage::new(core, HardState::default(), params)
 }
 
+fn persisted(job: PersistJob) -> Input<()> {
+    Input::Persisted(Persisted {
+        hard_state: job.hard_state,
+        entries: job.entries,
+        snapshot: job.snapshot,
+        responses: job.responses,
+    })
+}
+
 /// Handles one input. All writes that result from it are durable at once.
 fn settle(stage: &mut Stage, input: Input<()>) -> Effects<()> {
     let mut all = stage.step([input]);
     let mut jobs = std::mem::take(&mut all.persist);
     while !jobs.is_empty() {
-        let done: Vec<_> = jobs
-            .drain(..)
-            .map(|job| {
-                Input::Persisted(Persisted {
-                    hard_state: job.hard_state,
-                    entries: job.entries,
-                    snapshot: job.snapshot,
-                    responses: job.responses,
-                })
-            })
-            .collect();
-        let mut more = stage.step(done);
+        let mut more = stage.step(jobs.drain(..).map(persisted));
         jobs = std::mem::take(&mut more.persist);
         all.apply.append(&mut more.apply);
         all.dropped.append(&mut more.dropped);
@@ -392,7 +392,7 @@ fn follower(write_ticks: u64, candidates: usize) -> Option<Report> {
 struct Led {
     stage: Stage,
     /// The write that hangs, if any.
-    unfinished: Vec<ferrite_node::stage::raft::PersistJob>,
+    unfinished: Vec<PersistJob>,
 }
 
 /// What a leader has done about its disks, and after how many ticks.
@@ -504,7 +504,7 @@ fn a_leader_that_needs_a_slow_follower_hands_over_only_if_another_quorum_is_quic
 }
 
 #[test]
-fn a_voter_that_asks_the_leader_too_is_no_reason_to_hand_over() {
+fn a_voter_that_asks_the_leader_too_counts_only_against_the_leaders_own_disk() {
     let mut led = Led::new(4);
     for _ in 0..20 {
         led.stage
@@ -512,6 +512,11 @@ fn a_voter_that_asks_the_leader_too_is_no_reason_to_hand_over() {
         let followers = |_| vec![follower(0, 1), follower(25, 1), AWAY];
         assert_eq!(led.run(15, followers), Reaction::Stays);
     }
+    led.hang();
+    led.stage
+        .step([message(MessageType::MsgPreVote, MemberId(4), Term(2))]);
+    let reaction = led.run(20, |_| vec![follower(0, 1), follower(0, 1), AWAY]);
+    assert_eq!(reaction, Reaction::TransfersTo(3, 19));
 }
 
 #[test]
@@ -526,6 +531,20 @@ fn a_leader_does_not_count_its_own_slow_write_against_silent_followers_of_etcd()
             Reaction::StepsDown(_)
         ));
     }
+}
+
+#[test]
+fn a_slow_leader_that_hears_no_follower_of_etcd_steps_down_although_it_writes_without_a_pause() {
+    let mut led = Led::new(3);
+    assert_eq!(led.run(1, |_| vec![ETCD; 2]), Reaction::Stays);
+    let reactions = [(); 3].map(|()| {
+        led.hang();
+        let reaction = led.run(25, |_| vec![AWAY; 2]);
+        led.stage.step(led.unfinished.drain(..).map(persisted));
+        reaction
+    });
+    assert_eq!(reactions[0], Reaction::Stays);
+    assert!(matches!(reactions[2], Reaction::StepsDown(_)));
 }
 
 /// The write has no entry: it is that of a new term.

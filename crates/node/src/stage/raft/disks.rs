@@ -18,8 +18,8 @@ use super::RaftStage;
 #[derive(Debug, Clone)]
 pub(super) struct Disks {
     pub(super) own: Reporter,
-    /// For a leader: the last report of each follower.
-    reports: BTreeMap<MemberId, Report>,
+    /// For a leader: the last report of each follower, and its age in ticks.
+    reports: BTreeMap<MemberId, (Report, usize)>,
     /// For a leader: the ticks that a write would gain under another leader. It rises by at most one each tick. When all disks have
     /// hung, the first ones to return therefore cause no election.
     gain: usize,
@@ -49,7 +49,7 @@ impl<R> RaftStage<R> {
             && message.term == self.raw.term()
             && is_voter(message.from)
         {
-            (self.disks.reports).insert(message.from, Report::read(message));
+            (self.disks.reports).insert(message.from, (Report::read(message), 0));
         }
     }
 
@@ -68,7 +68,7 @@ impl<R> RaftStage<R> {
 
     /// For a leader: the report of a follower that it hears.
     fn report_of(&self, id: MemberId) -> Option<Report> {
-        (self.disks.reports.get(&id).copied()).filter(|_| self.is_heard(id))
+        (self.disks.reports.get(&id).map(|it| it.0)).filter(|_| self.is_heard(id))
     }
 
     /// For a leader: whether a follower has reported writes that alone explain why it is not current.
@@ -98,13 +98,15 @@ impl<R> RaftStage<R> {
     /// The write ticks of the quickest quorum around a follower.
     ///
     /// A voter that this leader does not hear may be dead, or only cut off from it. It counts as quick if it asks that follower for its
-    /// vote. One that asks the leader too may hear no member at all. A follower of etcd does not tell, so the other reports stand in for
-    /// its own. Any other such voter counts only once the patience has ended.
+    /// vote. One that asks the leader too may hear no member at all. It counts only against the leader's own disk, because that handover
+    /// does not repeat. A follower of etcd does not tell, so the other reports stand in for its own. Any other such voter counts only once
+    /// the patience has ended.
     fn ticks_around(&self, follower: MemberId) -> Option<usize> {
         let report = self.report_of(follower)?;
         let others = (self.disks.reports.keys()).filter_map(|id| self.report_of(*id)?.candidates);
         let candidates = report.candidates.or(others.max()).unwrap_or(0);
-        let candidates = candidates.saturating_sub(self.disks.own.candidates());
+        let doubtful = usize::from(!self.is_disk_stalled()) * self.disks.own.candidates();
+        let candidates = candidates.saturating_sub(doubtful);
         let mut unheard = self.raw.config().voters.ids();
         unheard.retain(|id| *id != self.params.id && !self.is_heard(*id));
         let of_unheard = |id| match unheard.iter().take(candidates).any(|it| *it == id) {
@@ -127,13 +129,21 @@ impl<R> RaftStage<R> {
         ranks.max().map(|(.., id)| id)
     }
 
-    /// For a leader: whether followers may be silent only because their disks are as slow as its own. A follower of etcd is silent while
+    /// For a leader: whether its quorum may be silent only because their disks are as slow as its own. A follower of etcd is silent while
     /// it writes, and a leader of etcd does not count that time towards the check of its quorum.
     pub(super) fn excuses_silence(&self) -> bool {
         let (writes, election_ticks) = (&self.disks.own.writes, self.params.election_ticks);
-        (1..PATIENCE_TIMEOUTS * election_ticks).contains(&writes.current_ticks())
-            && writes.recent_ticks() >= election_ticks / 2
-            && (self.disks.reports.values()).any(|it| it.candidates.is_none())
+        if writes.current_ticks() == 0 || writes.recent_ticks() < election_ticks / 2 {
+            return false;
+        }
+        let age_max =
+            (writes.recent_ticks() + election_ticks).min(PATIENCE_TIMEOUTS * election_ticks);
+        let may_write = |id| {
+            let report = self.disks.reports.get(&id);
+            report.is_some_and(|(report, age)| report.candidates.is_none() && *age < age_max)
+        };
+        let counts = |id| id == self.params.id || self.is_heard(id) || may_write(id);
+        self.raw.reached_by_quorum(|id| counts(id).then_some(1u64)) > 0
     }
 
     /// Counts a tick of a leader, and transfers the leadership when that gains an election timeout. Returns whether the leader must
@@ -170,6 +180,7 @@ impl<R> RaftStage<R> {
             self.yield_leadership();
         }
         if self.raw.is_leader() {
+            self.disks.reports.values_mut().for_each(|it| it.1 += 1);
             return self.compare_quorums();
         }
         self.disks.reports.clear();

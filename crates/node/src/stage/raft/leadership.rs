@@ -152,7 +152,7 @@ impl<R> RaftStage<R> {
         let gives_way = self.tick_disks();
         (self.raw).set_campaign_allowed(!gives_way && !self.is_replaced);
         self.early_votes.tick();
-        if self.excuses_silence() && !self.is_transferring() {
+        if self.raw.is_leader() && self.excuses_silence() && !self.is_transferring() {
             self.raw.tick_heartbeat();
         } else if self.knows_leader() || !self.is_disk_stalled() {
             // Otherwise its vote, or its requests for votes, wait for the disk. That election must not time out here.

@@ -888,7 +888,9 @@ mod tests {
             stage.step([Input::TransferDebt(debt)]);
             let is_request = |it: &Message| it.msg_type() == MessageType::MsgTransferLeader;
             let asked = (1..1_000).find(|_| {
-                let sent = stage.step([from_leader(MemberId(3), Term(2)), TICK]).send;
+                let mut effects = stage.step([from_leader(MemberId(3), Term(2)), TICK]);
+                stage.step(persist(&mut effects));
+                let sent = effects.send;
                 for read in sent.iter().filter(|it| !it.entries.is_empty()) {
                     stage.step([Input::Peer(Message {
                         msg_type: MessageType::MsgReadIndexResp as i32,

@@ -63,13 +63,11 @@ pub(super) struct Priorities {
     followed: MemberId,
     /// For a follower that wants to lead.
     pub(super) trial: Trial,
-    /// Whether its last trial has found a link that is too slow. It then states the priority 0, so that no leader hands over to it.
-    has_failed_trial: bool,
     /// The term whose leader it has last asked for the leadership.
     asked_in: Term,
     /// For a leader: its commit index at the beginning of this period, and that of the period before.
     committed: [LogIndex; 2],
-    /// The tick until which this member states the priority 0, because it has given the leadership up.
+    /// The tick until which this member states the priority 0, because it has given the leadership up or has failed a trial.
     yields_until: usize,
     /// By member: the tick at which its earlier transfers are forgotten.
     debts: BTreeMap<MemberId, usize>,
@@ -88,8 +86,18 @@ impl<R> RaftStage<R> {
 
     /// Keeps the leadership from coming straight back to this member.
     pub(super) fn yield_leadership(&mut self) {
-        self.priorities.yields_until = self.priorities.now + self.steady_ticks();
+        self.yield_for(self.steady_ticks());
         self.priorities.end_trial();
+    }
+
+    /// Keeps other leaders from handing over to this member until its next trial has ended.
+    fn note_failed_trial(&mut self) {
+        self.yield_for(2 * self.transfer_interval());
+    }
+
+    fn yield_for(&mut self, ticks: usize) {
+        let state = &mut self.priorities;
+        state.yields_until = state.yields_until.max(state.now + ticks);
     }
 
     fn transfer_interval(&self) -> usize {
@@ -119,6 +127,9 @@ impl<R> RaftStage<R> {
         self.priorities
             .debts
             .insert(self.params.id, self.priorities.now + ticks);
+        if !self.is_within_rate(self.params.id) {
+            self.note_failed_trial();
+        }
     }
 
     fn count_transfer(&mut self, id: MemberId) {
@@ -168,10 +179,7 @@ impl<R> RaftStage<R> {
                     .max()
                     .map_or(LogIndex::ZERO, |(priority, _)| LogIndex(code(priority)));
             }
-            MessageType::MsgHeartbeatResp
-                if self.priorities.now < self.priorities.yields_until
-                    || self.priorities.has_failed_trial =>
-            {
+            MessageType::MsgHeartbeatResp if self.priorities.now < self.priorities.yields_until => {
                 message.log_term = Term(code(0))
             }
             MessageType::MsgHeartbeatResp => message.log_term = Term(code(self.params.priority)),
@@ -278,12 +286,12 @@ impl<R> RaftStage<R> {
         }
         let asks = ticks >= self.steady_ticks() && progress == Progress::AllSent;
         if asks {
-            self.priorities.asked_in = self.raw.term();
+            (self.priorities.asked_in, self.priorities.yields_until) = (self.raw.term(), 0);
             self.raw.transfer_leader(id);
         }
         if asks || ticks == 0 || ticks >= 2 * self.steady_ticks() {
-            if was_padding {
-                self.priorities.has_failed_trial = !asks;
+            if was_padding && !asks {
+                self.note_failed_trial();
             }
             return self.priorities.end_trial();
         }
@@ -320,12 +328,15 @@ impl<R> RaftStage<R> {
         // A slow disk is as slow under any leader.
         let is_cut_off = |id: &MemberId| {
             let behind = (state.followers.get(id)).map_or(state.led_ticks, |it| it.behind_ticks);
-            *id != self.params.id && behind >= election_ticks && !self.has_slow_disk(*id)
+            *id != self.params.id
+                && behind >= election_ticks
+                && !self.has_slow_disk(*id)
+                && !self.witnesses.stopped.contains(id)
         };
         let voters = &self.raw.config().voters.ids() - &self.witnesses.ids;
         let last_leader = state.followed;
         if voters.iter().any(is_cut_off) && self.keeps_up(last_leader) {
-            self.priorities.has_failed_trial = true;
+            self.note_failed_trial();
             self.raw.transfer_leader(last_leader);
         }
     }
