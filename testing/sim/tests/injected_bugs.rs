@@ -50,7 +50,7 @@ fn is_found(mutation: InjectedBug) {
     println!("{}: {seeds} seeds: {reason}", mutation.name());
 }
 
-/// These bugs exist only in builds with the feature `mutations`. `cargo xtask test --all` makes one.
+/// These bugs exist only in builds with the feature `mutations`. `cargo xtask test --long` makes one.
 #[cfg(feature = "mutations")]
 #[test]
 fn every_injected_bug_in_a_production_crate_is_found() {
