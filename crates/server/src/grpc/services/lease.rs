@@ -32,7 +32,8 @@ use crate::telemetry::spans::{SpanContext, number, within};
 /// Most renewals of one stream that are in flight; further requests stay unread. They carry 100,000 renewals a second over a round trip
 /// of 80 ms.
 const IN_FLIGHT_MAX: usize = 32 * RENEWALS_MAX;
-/// Most groups that they form. Behind a renewal that waits, the later ones must go on extending their leases, also if they arrive singly.
+/// Most groups that are being renewed. Those that only wait for their turn to be answered do not count, so that the renewals behind one
+/// that waits go on extending their leases.
 const GROUPS_MAX: usize = 512;
 
 /// Renewals of one stream that have arrived together.
@@ -193,20 +194,25 @@ impl LeaseService {
         caller: &Caller,
         span: Option<&SpanContext>,
     ) -> Result<(), Status> {
-        let room = &Arc::new(Semaphore::new(IN_FLIGHT_MAX));
+        let [room, running] = &[IN_FLIGHT_MAX, GROUPS_MAX].map(|max| Arc::new(Semaphore::new(max)));
         let groups = stream::unfold(Some(requests), |requests| async move {
             let mut requests = requests?;
+            let turn = Arc::clone(running).acquire_owned().await;
             let group = self.read_group(&mut requests, caller).await;
             let permit = Arc::clone(room)
                 .acquire_many_owned(group.renewals.len() as u32)
                 .await;
             let rest = group.end.is_none().then_some(requests);
-            Some(((group, permit), rest))
+            Some(((group, turn, permit), rest))
         });
         // Without the box the compiler cannot prove that the future of the call may move between threads.
-        let renewed = (groups.boxed())
-            .map(|(group, permit)| self.renew_group(group, span).map(|done| (done, permit)));
-        let mut renewed = pin!(renewed.buffered(GROUPS_MAX));
+        let renewed = groups.boxed().map(|(group, turn, permit)| {
+            self.renew_group(group, span).map(|done| {
+                drop(turn);
+                (done, permit)
+            })
+        });
+        let mut renewed = pin!(renewed.buffered(IN_FLIGHT_MAX));
         while let Some(((header, Group { renewals, end }), _permit)) = renewed.next().await {
             for Renewal { id, ttl } in renewals {
                 let (header, Some(ttl)) = (Some(header), ttl) else {
