@@ -74,8 +74,8 @@ impl<'a> Source<'a> {
         for (commit, found) in candidates {
             match Source::open(file, commit, found, log) {
                 Ok(source) => {
-                    if Some(commit.root) != newest_root {
-                        report.note("an earlier commit and the log were used: if the log has lost its end, the last writes are missing");
+                    if log.is_some() && (commits.len() < 2 || Some(commit.root) != newest_root) {
+                        report.note("the last commit may be missing, and the log was used instead: if the log has lost its end, the last writes are missing");
                     }
                     return Ok(source);
                 }
