@@ -313,8 +313,7 @@ impl Witness {
     /// [`Fault`]. No further message may be sent.
     pub fn step(&mut self, mut message: Message) -> Result<(), Fault> {
         use MessageType::*;
-        let is_voter = |id| self.record.cluster.voters().any(|it| it.id == id);
-        self.reporter.note(&message, is_voter);
+        self.note_for_report(&message);
         match message.msg_type() {
             MsgVote | MsgPreVote => self.vote(&message),
             // The sender learns the newer term.
@@ -340,6 +339,17 @@ impl Witness {
             _ => {}
         }
         Ok(())
+    }
+
+    fn note_for_report(&mut self, message: &Message) {
+        self.reporter.note(message);
+        let is_voter = self.record.cluster.voters().any(|it| it.id == message.from);
+        if self.lease_ticks > 0 && is_voter && self.reporter.note_voter(message) {
+            self.at_once.push(Message {
+                term: self.record.term + 1,
+                ..self.message(MessageType::MsgPreVote, message.from)
+            });
+        }
     }
 
     /// A leader of etcd has chosen the witness as its successor, and takes no write until that ends. Naming itself ends it too.

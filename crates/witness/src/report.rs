@@ -19,7 +19,7 @@ const SMALL_CLUSTER: usize = 3;
 pub struct Report {
     /// [`WriteTimer::recent_ticks`]. It is 0 from etcd, which is silent while it writes.
     pub write_ticks: usize,
-    /// The number of voters that ask this follower for its vote. They live, and do not hear the leader. etcd and Ferrite 0.3.0 do not tell.
+    /// The number of voters that hear no leader, and that this follower could elect one with. etcd and Ferrite 0.3.0 do not tell.
     pub candidates: Option<usize>,
 }
 
@@ -51,7 +51,7 @@ pub struct Reporter {
     /// The writes of its log.
     pub writes: WriteTimer,
     election_ticks: usize,
-    /// The voters that have asked for a vote, each with the ticks until it must have asked again.
+    /// The voters that have answered a challenge, each with the ticks until it must have asked again.
     candidates: BTreeMap<MemberId, usize>,
     /// The term of the newest heartbeat.
     term: Term,
@@ -70,24 +70,32 @@ impl Reporter {
         }
     }
 
-    /// Sees each message of another member.
-    pub fn note(&mut self, message: &Message, is_voter: impl Fn(MemberId) -> bool) {
+    /// Whether a message is a challenge: a request for a pre-vote with an empty log, which no candidate has.
+    pub fn is_challenge(message: &Message) -> bool {
+        message.msg_type() == MessageType::MsgPreVote && message.log_term == Term::ZERO
+    }
+
+    /// Sees each message of a voter, while this member follows a leader. Returns whether the sender must get a challenge.
+    ///
+    /// A voter that asks for votes may hear no member at all. The answer to a challenge shows that it hears this one, that it has no
+    /// leader, and that its log does not hang. It changes nothing there, because a pre-vote is not recorded.
+    pub fn note_voter(&mut self, message: &Message) -> bool {
         match message.msg_type() {
-            MessageType::MsgPreVote | MessageType::MsgVote if is_voter(message.from) => {
+            MessageType::MsgPreVote | MessageType::MsgVote => !Reporter::is_challenge(message),
+            MessageType::MsgPreVoteResp => {
                 (self.candidates).insert(message.from, 2 * self.election_ticks + 1);
+                false
             }
-            MessageType::MsgHeartbeat if message.term > self.term => {
-                // They have asked in the election of this leader.
-                self.candidates.clear();
-                (self.term, self.does_leader_read) = (message.term, message.reject);
-            }
-            _ => {}
+            _ => false,
         }
     }
 
-    /// The number of voters that ask this member for its vote.
-    pub fn candidates(&self) -> usize {
-        self.candidates.len()
+    /// Sees each message of another member.
+    pub fn note(&mut self, message: &Message) {
+        if message.msg_type() == MessageType::MsgHeartbeat && message.term > self.term {
+            self.candidates.clear();
+            (self.term, self.does_leader_read) = (message.term, message.reject);
+        }
     }
 
     /// Counts a tick.
@@ -118,29 +126,42 @@ impl Reporter {
 mod tests {
     use super::*;
 
-    fn note(reporter: &mut Reporter, kind: MessageType, from: u64, term: u64) -> Option<usize> {
-        let mut message = Message {
+    fn message(kind: MessageType, from: u64, term: u64) -> Message {
+        Message {
             msg_type: kind as i32,
             from: MemberId(from),
             term: Term(term),
+            log_term: Term(1),
             ..Message::default()
-        };
-        reporter.note(&message, |id| id != MemberId(9));
-        reporter.complete(&mut message, 3);
-        Report::read(&message).candidates
+        }
+    }
+
+    fn candidates(reporter: &Reporter) -> Option<usize> {
+        let mut response = Message::default();
+        reporter.complete(&mut response, 3);
+        Report::read(&response).candidates
     }
 
     #[test]
-    fn a_candidate_counts_until_it_stops_asking_or_an_election_ends() {
-        use MessageType::{MsgHeartbeat, MsgPreVote, MsgVote};
+    fn a_candidate_counts_from_its_answer_until_it_stops_answering_or_an_election_ends() {
+        use MessageType::{MsgHeartbeat, MsgPreVote, MsgPreVoteResp};
         let mut reporter = Reporter::new(10);
-        assert_eq!(note(&mut reporter, MsgVote, 1, 2), Some(1));
-        assert_eq!(note(&mut reporter, MsgHeartbeat, 1, 2), Some(0));
-        assert_eq!(note(&mut reporter, MsgPreVote, 9, 3), Some(0));
-        assert_eq!(note(&mut reporter, MsgPreVote, 3, 3), Some(1));
+        assert!(reporter.note_voter(&message(MsgPreVote, 3, 3)));
+        assert_eq!(candidates(&reporter), Some(0));
+        assert!(!reporter.note_voter(&message(MsgPreVoteResp, 3, 2)));
         (0..20).for_each(|_| reporter.tick());
-        assert_eq!(note(&mut reporter, MsgPreVote, 4, 3), Some(2));
+        reporter.note_voter(&message(MsgPreVoteResp, 4, 2));
+        assert_eq!(candidates(&reporter), Some(2));
         reporter.tick();
-        assert_eq!(note(&mut reporter, MsgHeartbeat, 1, 2), Some(1));
+        assert_eq!(candidates(&reporter), Some(1));
+        reporter.note(&message(MsgHeartbeat, 1, 3));
+        assert_eq!(candidates(&reporter), Some(0));
+    }
+
+    #[test]
+    fn a_challenge_causes_no_other_one() {
+        let mut challenge = message(MessageType::MsgPreVote, 3, 3);
+        challenge.log_term = Term::ZERO;
+        assert!(!Reporter::new(10).note_voter(&challenge));
     }
 }

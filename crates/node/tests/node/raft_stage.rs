@@ -10,7 +10,7 @@ use ferrite_proto::raftpb::{
 };
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::{Config, MemStorage, RawNode};
-use ferrite_witness::Report;
+use ferrite_witness::{Report, Reporter};
 use prost::Message as _;
 
 type Stage = RaftStage<()>;
@@ -504,19 +504,32 @@ fn a_leader_that_needs_a_slow_follower_hands_over_only_if_another_quorum_is_quic
 }
 
 #[test]
-fn a_voter_that_asks_the_leader_too_counts_only_against_the_leaders_own_disk() {
-    let mut led = Led::new(4);
-    for _ in 0..20 {
-        led.stage
-            .step([message(MessageType::MsgPreVote, MemberId(4), Term(2))]);
-        let followers = |_| vec![follower(0, 1), follower(25, 1), AWAY];
-        assert_eq!(led.run(15, followers), Reaction::Stays);
-    }
-    led.hang();
-    led.stage
-        .step([message(MessageType::MsgPreVote, MemberId(4), Term(2))]);
-    let reaction = led.run(20, |_| vec![follower(0, 1), follower(0, 1), AWAY]);
-    assert_eq!(reaction, Reaction::TransfersTo(3, 19));
+fn a_follower_reports_a_candidate_only_when_that_has_answered_it() {
+    let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+    let reported = |stage: &mut Stage| {
+        let heartbeat = message(MessageType::MsgHeartbeat, MemberId(2), Term(1));
+        Report::read(&settle(stage, heartbeat).send[0]).candidates
+    };
+    assert_eq!(reported(&mut stage), Some(0));
+    let sent = stage.step([asks_for_vote()]).send;
+    assert!(matches!(&sent[..], [it] if Reporter::is_challenge(it) && it.to == MemberId(3)));
+    assert_eq!(reported(&mut stage), Some(0));
+    stage.step([refuses_challenge(Term(5))]);
+    assert_eq!(reported(&mut stage), Some(1));
+    assert_eq!(stage.leadership().term, Term(1));
+}
+
+fn asks_for_vote() -> Input<()> {
+    let mut request = fixtures::message(MessageType::MsgPreVote, MemberId(3), MemberId(1), Term(2));
+    request.log_term = Term(1);
+    Input::Peer(request)
+}
+
+fn refuses_challenge(term: Term) -> Input<()> {
+    let mut refusal =
+        fixtures::message(MessageType::MsgPreVoteResp, MemberId(3), MemberId(1), term);
+    refusal.reject = true;
+    Input::Peer(refusal)
 }
 
 #[test]
@@ -537,14 +550,14 @@ fn a_leader_does_not_count_its_own_slow_write_against_silent_followers_of_etcd()
 fn a_slow_leader_that_hears_no_follower_of_etcd_steps_down_although_it_writes_without_a_pause() {
     let mut led = Led::new(3);
     assert_eq!(led.run(1, |_| vec![ETCD; 2]), Reaction::Stays);
-    let reactions = [(); 3].map(|()| {
+    let reactions = [(); 4].map(|()| {
         led.hang();
         let reaction = led.run(25, |_| vec![AWAY; 2]);
         led.stage.step(led.unfinished.drain(..).map(persisted));
         reaction
     });
     assert_eq!(reactions[0], Reaction::Stays);
-    assert!(matches!(reactions[2], Reaction::StepsDown(_)));
+    assert!(matches!(reactions[3], Reaction::StepsDown(_)));
 }
 
 /// The write has no entry: it is that of a new term.
@@ -557,7 +570,7 @@ fn a_follower_whose_write_hangs_falls_silent_only_towards_a_leader_that_reads_no
         (false, 3, true, 70),
     ] {
         let mut stage = stage((1..=voters).map(MemberId).collect());
-        let asks = || is_asked.then(|| message(MessageType::MsgPreVote, MemberId(3), Term(2)));
+        let asks = || is_asked.then(|| refuses_challenge(Term(1)));
         let mut heartbeat =
             fixtures::message(MessageType::MsgHeartbeat, MemberId(2), MemberId(1), Term(1));
         heartbeat.reject = does_leader_read;

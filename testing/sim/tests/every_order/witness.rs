@@ -65,7 +65,13 @@ pub struct State(u64, World);
 impl From<World> for State {
     fn from(world: World) -> State {
         let mut hasher = std::hash::DefaultHasher::new();
-        format!("{world:?}").hash(&mut hasher);
+        let text = format!("{world:?}");
+        // The reports about the disk change only messages that this model drops.
+        let (before, rest) = text
+            .split_once("reporter: ")
+            .expect("a field of the witness");
+        let (_, after) = rest.split_once("lease_ticks: ").expect("its next field");
+        (before, after).hash(&mut hasher);
         State(hasher.finish(), world)
     }
 }

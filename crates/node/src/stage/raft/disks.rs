@@ -12,13 +12,13 @@ use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_raft::StateRole;
 use ferrite_witness::{PATIENCE_TIMEOUTS, Report, Reporter, stall_ticks};
 
-use super::RaftStage;
+use super::{Effects, RaftStage};
 
 /// What one member knows about its own disk and those of the others.
 #[derive(Debug, Clone)]
 pub(super) struct Disks {
     pub(super) own: Reporter,
-    /// For a leader: the last report of each follower, and its age in ticks.
+    /// For a leader: the last report of each follower, and the ticks since its last response.
     reports: BTreeMap<MemberId, (Report, usize)>,
     /// For a leader: the ticks that a write would gain under another leader. It rises by at most one each tick. When all disks have
     /// hung, the first ones to return therefore cause no election.
@@ -41,16 +41,35 @@ impl<R> RaftStage<R> {
         self.disks.own.writes.current_ticks() >= self.params.election_ticks
     }
 
-    /// Sees each message of another member.
-    pub(super) fn note_report(&mut self, message: &Message) {
-        let is_voter = |id| self.raw.config().voters.contains(id);
-        self.disks.own.note(message, is_voter);
-        if message.msg_type() == MessageType::MsgHeartbeatResp
-            && message.term == self.raw.term()
-            && is_voter(message.from)
-        {
-            (self.disks.reports).insert(message.from, (Report::read(message), 0));
+    /// Sees each message of another member. Returns whether raft may handle it.
+    pub(super) fn note_report(&mut self, message: &Message, effects: &mut Effects<R>) -> bool {
+        let (from, kind) = (message.from, message.msg_type());
+        self.disks.own.note(message);
+        if !self.raw.config().voters.contains(from) || !self.knows_leader() {
+            return true;
         }
+        if self.raw.is_leader() {
+            match (kind, self.disks.reports.get_mut(&from)) {
+                _ if message.term != self.raw.term() => {}
+                (MessageType::MsgHeartbeatResp, _) => {
+                    self.disks.reports.insert(from, (Report::read(message), 0));
+                }
+                (MessageType::MsgAppResp, Some((_, age))) => *age = 0,
+                _ => {}
+            }
+            return true;
+        }
+        if self.disks.own.note_voter(message) {
+            effects.send.push(Message {
+                msg_type: MessageType::MsgPreVote as i32,
+                from: self.params.id,
+                to: from,
+                term: self.raw.term() + 1,
+                ..Message::default()
+            });
+        }
+        // The answer to a challenge may have a higher term, which must not cost this member its leader.
+        kind != MessageType::MsgPreVoteResp
     }
 
     /// Sees each message that the core emits. Returns whether it may be sent.
@@ -97,16 +116,13 @@ impl<R> RaftStage<R> {
 
     /// The write ticks of the quickest quorum around a follower.
     ///
-    /// A voter that this leader does not hear may be dead, or only cut off from it. It counts as quick if it asks that follower for its
-    /// vote. One that asks the leader too may hear no member at all. It counts only against the leader's own disk, because that handover
-    /// does not repeat. A follower of etcd does not tell, so the other reports stand in for its own. Any other such voter counts only once
-    /// the patience has ended.
+    /// A voter that this leader does not hear may be dead, or only cut off from it. It counts as quick if that follower reports it. A
+    /// follower of etcd reports nothing, so the other reports stand in for its own. Any other such voter counts only once the patience
+    /// has ended.
     fn ticks_around(&self, follower: MemberId) -> Option<usize> {
         let report = self.report_of(follower)?;
         let others = (self.disks.reports.keys()).filter_map(|id| self.report_of(*id)?.candidates);
         let candidates = report.candidates.or(others.max()).unwrap_or(0);
-        let doubtful = usize::from(!self.is_disk_stalled()) * self.disks.own.candidates();
-        let candidates = candidates.saturating_sub(doubtful);
         let mut unheard = self.raw.config().voters.ids();
         unheard.retain(|id| *id != self.params.id && !self.is_heard(*id));
         let of_unheard = |id| match unheard.iter().take(candidates).any(|it| *it == id) {
@@ -137,7 +153,7 @@ impl<R> RaftStage<R> {
             return false;
         }
         let age_max =
-            (writes.recent_ticks() + election_ticks).min(PATIENCE_TIMEOUTS * election_ticks);
+            (2 * writes.recent_ticks() + election_ticks).min(PATIENCE_TIMEOUTS * election_ticks);
         let may_write = |id| {
             let report = self.disks.reports.get(&id);
             report.is_some_and(|(report, age)| report.candidates.is_none() && *age < age_max)

@@ -456,8 +456,8 @@ impl<R> RaftStage<R> {
                 ));
             }
             Input::Peer(message) => {
-                self.note_report(&message);
                 if self.note_witness(&message)
+                    && self.note_report(&message, effects)
                     && self.note_priority(&message)
                     && self.early_votes.admits(&message)
                 {

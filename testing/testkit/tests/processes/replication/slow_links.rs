@@ -175,28 +175,19 @@ async fn a_preferred_member_with_a_slow_link_to_another_follower_does_not_ask_fo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_preferred_member_gives_the_leadership_back_if_a_follower_cannot_answer_it() {
+async fn a_preferred_member_gives_the_leadership_back_if_a_follower_falls_silent_at_once() {
     let _turn = beside_others().await;
-    let builder = Cluster::builder()
-        .members(3)
-        .partitionable()
-        .election_ms(1_000);
-    let cluster = builder
-        .extra_args_at(0, &["--leader-priority=2"])
-        .start()
-        .await;
-    let link = cluster.link(2, 0).await;
+    let builder = Cluster::builder().members(3).election_ms(2_500);
+    let builder = builder.extra_args_at(0, &["--leader-priority=2"]);
+    let cluster = builder.start().await;
     cluster.move_leader(1).await;
-    let (leader, term) = cluster.leader_and_term().await;
-    cluster.relays().cut(vec![link]);
-    let client = cluster.client(leader);
-    wait_until("the leadership has moved there and back", async || {
-        let status = calls::status(&client).await;
-        status.raft_term >= term + 2
-            && status
-                .header
-                .is_some_and(|it| it.member_id == status.leader)
-    })
-    .await;
-    put(&cluster.client(2), "key", "v").await;
+    let leads = async |index| {
+        let status = calls::status(&cluster.client(index)).await;
+        status
+            .header
+            .is_some_and(|it| it.member_id == status.leader)
+    };
+    wait_until("the preferred member leads", async || leads(0).await).await;
+    cluster.member(2).pause();
+    wait_until("the last leader leads again", async || leads(1).await).await;
 }
