@@ -527,7 +527,7 @@ async fn a_stream_goes_on_renewing_behind_a_renewal_that_waits() {
     let stream = tokio_stream::wrappers::ReceiverStream::new(receiver);
     let _responses = tokio::spawn(async move { slow.lease().lease_keep_alive(stream).await });
     let renewed = async || {
-        let metrics = crate::http_get(&cluster.member(leader).endpoint(), "/metrics").await;
+        let metrics = crate::http_get(cluster.member(leader).endpoint(), "/metrics").await;
         let mut values = metrics
             .lines()
             .filter_map(|it| it.strip_prefix("etcd_debugging_lease_renewed_total "));
