@@ -78,7 +78,7 @@ impl Reporter {
     /// Sees each message of a voter, while this member follows a leader. Returns whether the sender must get a challenge.
     ///
     /// A voter that asks for votes may hear no member at all. The answer to a challenge shows that it hears this one, that it has no
-    /// leader, and that its log does not hang. It changes nothing there, because a pre-vote is not recorded.
+    /// leader, and that no write of its log hangs. It changes nothing there, because a pre-vote is not recorded.
     pub fn note_voter(&mut self, message: &Message) -> bool {
         match message.msg_type() {
             MessageType::MsgPreVote | MessageType::MsgVote => !Reporter::is_challenge(message),

@@ -489,7 +489,7 @@ fn a_leader_that_needs_a_slow_follower_hands_over_only_if_another_quorum_is_quic
         (vec![slow, slow], Reaction::Stays),
         (vec![slow, slow, AWAY, AWAY], Reaction::Stays),
         (vec![quick, slow, AWAY, AWAY], Reaction::Stays),
-        (vec![ETCD, slow, AWAY], Reaction::TransfersTo(2, 9)),
+        (vec![ETCD, slow, AWAY], Reaction::Stays),
         (vec![asked, slow, AWAY], Reaction::TransfersTo(2, 9)),
         (vec![slow, asked, AWAY, AWAY], Reaction::TransfersTo(3, 9)),
         (vec![ETCD, follower(69, 0), AWAY], Reaction::Stays),
@@ -517,6 +517,26 @@ fn a_follower_reports_a_candidate_only_when_that_has_answered_it() {
     stage.step([refuses_challenge(Term(5))]);
     assert_eq!(reported(&mut stage), Some(1));
     assert_eq!(stage.leadership().term, Term(1));
+}
+
+#[test]
+fn a_voter_answers_a_challenge_only_if_its_last_write_was_quick() {
+    for (write_ticks, answers) in [(5, true), (15, false)] {
+        let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+        let jobs = stage
+            .step([message(MessageType::MsgHeartbeat, MemberId(2), Term(1))])
+            .persist;
+        stage.step((0..write_ticks).map(|_| tick()));
+        stage.step(jobs.into_iter().map(persisted));
+        for _ in 0..20 {
+            settle(&mut stage, tick());
+        }
+        let jobs = stage
+            .step([message(MessageType::MsgPreVote, MemberId(3), Term(2))])
+            .persist;
+        let mut responses = jobs.iter().flat_map(|job| &job.responses);
+        assert_eq!(responses.any(|it| it.to == MemberId(3)), answers);
+    }
 }
 
 fn asks_for_vote() -> Input<()> {

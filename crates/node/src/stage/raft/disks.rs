@@ -45,6 +45,10 @@ impl<R> RaftStage<R> {
     pub(super) fn note_report(&mut self, message: &Message, effects: &mut Effects<R>) -> bool {
         let (from, kind) = (message.from, message.msg_type());
         self.disks.own.note(message);
+        if Reporter::is_challenge(message) {
+            // An answer would count this member as quick.
+            return self.disks.own.writes.recent_ticks() < self.params.election_ticks;
+        }
         if !self.raw.config().voters.contains(from) || !self.knows_leader() {
             return true;
         }
@@ -116,13 +120,11 @@ impl<R> RaftStage<R> {
 
     /// The write ticks of the quickest quorum around a follower.
     ///
-    /// A voter that this leader does not hear may be dead, or only cut off from it. It counts as quick if that follower reports it. A
-    /// follower of etcd reports nothing, so the other reports stand in for its own. Any other such voter counts only once the patience
-    /// has ended.
+    /// A voter that this leader does not hear may be dead, or only cut off from it. It counts as quick if that follower reports it, and
+    /// otherwise only once the patience has ended.
     fn ticks_around(&self, follower: MemberId) -> Option<usize> {
         let report = self.report_of(follower)?;
-        let others = (self.disks.reports.keys()).filter_map(|id| self.report_of(*id)?.candidates);
-        let candidates = report.candidates.or(others.max()).unwrap_or(0);
+        let candidates = report.candidates.unwrap_or(0);
         let mut unheard = self.raw.config().voters.ids();
         unheard.retain(|id| *id != self.params.id && !self.is_heard(*id));
         let of_unheard = |id| match unheard.iter().take(candidates).any(|it| *it == id) {
