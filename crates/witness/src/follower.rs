@@ -344,9 +344,13 @@ impl Witness {
     fn note_for_report(&mut self, message: &Message) {
         self.reporter.note(message);
         let is_voter = self.record.cluster.voters().any(|it| it.id == message.from);
-        if self.lease_ticks > 0 && is_voter && self.reporter.note_voter(message) {
+        if self.lease_ticks > 0
+            && is_voter
+            && let Some(context) = self.reporter.note_voter(message)
+        {
             self.at_once.push(Message {
                 term: self.record.term + 1,
+                context: context.into(),
                 ..self.message(MessageType::MsgPreVote, message.from)
             });
         }

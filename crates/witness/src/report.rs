@@ -51,6 +51,8 @@ pub struct Reporter {
     /// The writes of its log.
     pub writes: WriteTimer,
     election_ticks: usize,
+    /// The number of ticks so far.
+    now: u64,
     /// The voters that have answered a challenge, each with the ticks until it must have asked again.
     candidates: BTreeMap<MemberId, usize>,
     /// The term of the newest heartbeat.
@@ -64,6 +66,7 @@ impl Reporter {
         Reporter {
             writes: WriteTimer::default(),
             election_ticks,
+            now: 0,
             candidates: BTreeMap::new(),
             term: Term::ZERO,
             does_leader_read: false,
@@ -75,19 +78,27 @@ impl Reporter {
         message.msg_type() == MessageType::MsgPreVote && message.log_term == Term::ZERO
     }
 
-    /// Sees each message of a voter, while this member follows a leader. Returns whether the sender must get a challenge.
+    /// Whether a message answers a challenge. Only Ferrite repeats the context, and only after a sync of its log.
+    pub fn is_answer(message: &Message) -> bool {
+        message.msg_type() == MessageType::MsgPreVoteResp && !message.context.is_empty()
+    }
+
+    /// Sees each message of a voter, while this member follows a leader. Returns the context of a challenge, if the sender must get one.
     ///
-    /// A voter that asks for votes may hear no member at all. The answer to a challenge shows that it hears this one, that it has no
-    /// leader, and that no write of its log hangs. It changes nothing there, because a pre-vote is not recorded.
-    pub fn note_voter(&mut self, message: &Message) -> bool {
-        match message.msg_type() {
-            MessageType::MsgPreVote | MessageType::MsgVote => !Reporter::is_challenge(message),
-            MessageType::MsgPreVoteResp => {
+    /// A voter that asks for votes may hear no member at all, or have a slow disk. An answer within an election timeout shows that it
+    /// hears this member, that it has no leader, and that its disk is quick. Other programs only refuse the pre-vote.
+    pub fn note_voter(&mut self, message: &Message) -> Option<Vec<u8>> {
+        if Reporter::is_answer(message) {
+            let sent_at = u64::from_le_bytes(message.context[..].try_into().ok()?);
+            if self.now.checked_sub(sent_at)? < self.election_ticks as u64 {
                 (self.candidates).insert(message.from, 2 * self.election_ticks + 1);
-                false
             }
-            _ => false,
         }
+        let asks = matches!(
+            message.msg_type(),
+            MessageType::MsgPreVote | MessageType::MsgVote
+        );
+        (asks && !Reporter::is_challenge(message)).then(|| self.now.to_le_bytes().to_vec())
     }
 
     /// Sees each message of another member.
@@ -100,6 +111,7 @@ impl Reporter {
 
     /// Counts a tick.
     pub fn tick(&mut self) {
+        self.now += 1;
         self.writes.tick();
         self.candidates.values_mut().for_each(|ticks| *ticks -= 1);
         self.candidates.retain(|_, ticks| *ticks > 0);
@@ -142,19 +154,29 @@ mod tests {
         Report::read(&response).candidates
     }
 
+    /// Challenges a voter, whose answer takes this many ticks. Returns the number of candidates after it.
+    fn challenge(reporter: &mut Reporter, from: u64, ticks: usize) -> Option<usize> {
+        let context = reporter.note_voter(&message(MessageType::MsgPreVote, from, 3));
+        (0..ticks).for_each(|_| reporter.tick());
+        let answer = Message {
+            context: context.expect("a challenge").into(),
+            ..message(MessageType::MsgPreVoteResp, from, 2)
+        };
+        assert_eq!(reporter.note_voter(&answer), None);
+        candidates(reporter)
+    }
+
     #[test]
-    fn a_candidate_counts_from_its_answer_until_it_stops_answering_or_an_election_ends() {
-        use MessageType::{MsgHeartbeat, MsgPreVote, MsgPreVoteResp};
+    fn a_candidate_counts_from_a_quick_answer_until_it_stops_answering_or_an_election_ends() {
         let mut reporter = Reporter::new(10);
-        assert!(reporter.note_voter(&message(MsgPreVote, 3, 3)));
-        assert_eq!(candidates(&reporter), Some(0));
-        assert!(!reporter.note_voter(&message(MsgPreVoteResp, 3, 2)));
+        reporter.note_voter(&message(MessageType::MsgPreVoteResp, 3, 2));
+        assert_eq!(challenge(&mut reporter, 3, 10), Some(0));
+        assert_eq!(challenge(&mut reporter, 3, 9), Some(1));
         (0..20).for_each(|_| reporter.tick());
-        reporter.note_voter(&message(MsgPreVoteResp, 4, 2));
-        assert_eq!(candidates(&reporter), Some(2));
+        assert_eq!(challenge(&mut reporter, 4, 0), Some(2));
         reporter.tick();
         assert_eq!(candidates(&reporter), Some(1));
-        reporter.note(&message(MsgHeartbeat, 1, 3));
+        reporter.note(&message(MessageType::MsgHeartbeat, 1, 3));
         assert_eq!(candidates(&reporter), Some(0));
     }
 
@@ -162,6 +184,6 @@ mod tests {
     fn a_challenge_causes_no_other_one() {
         let mut challenge = message(MessageType::MsgPreVote, 3, 3);
         challenge.log_term = Term::ZERO;
-        assert!(!Reporter::new(10).note_voter(&challenge));
+        assert_eq!(Reporter::new(10).note_voter(&challenge), None);
     }
 }

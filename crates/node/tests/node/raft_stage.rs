@@ -514,29 +514,28 @@ fn a_follower_reports_a_candidate_only_when_that_has_answered_it() {
     let sent = stage.step([asks_for_vote()]).send;
     assert!(matches!(&sent[..], [it] if Reporter::is_challenge(it) && it.to == MemberId(3)));
     assert_eq!(reported(&mut stage), Some(0));
-    stage.step([refuses_challenge(Term(5))]);
+    stage.step([answer(Term(5), sent[0].context.clone())]);
     assert_eq!(reported(&mut stage), Some(1));
     assert_eq!(stage.leadership().term, Term(1));
 }
 
 #[test]
-fn a_voter_answers_a_challenge_only_if_its_last_write_was_quick() {
-    for (write_ticks, answers) in [(5, true), (15, false)] {
-        let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
-        let jobs = stage
-            .step([message(MessageType::MsgHeartbeat, MemberId(2), Term(1))])
-            .persist;
-        stage.step((0..write_ticks).map(|_| tick()));
-        stage.step(jobs.into_iter().map(persisted));
-        for _ in 0..20 {
-            settle(&mut stage, tick());
-        }
-        let jobs = stage
-            .step([message(MessageType::MsgPreVote, MemberId(3), Term(2))])
-            .persist;
-        let mut responses = jobs.iter().flat_map(|job| &job.responses);
-        assert_eq!(responses.any(|it| it.to == MemberId(3)), answers);
+fn a_voter_answers_a_challenge_only_without_a_leader_and_only_after_a_sync() {
+    let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+    let mut challenge =
+        fixtures::message(MessageType::MsgPreVote, MemberId(3), MemberId(1), Term(2));
+    challenge.context = Bytes::from_static(b"12345678");
+    settle(
+        &mut stage,
+        message(MessageType::MsgHeartbeat, MemberId(2), Term(1)),
+    );
+    assert!(stage.step([Input::Peer(challenge.clone())]).is_empty());
+    for _ in 0..20 {
+        settle(&mut stage, tick());
     }
+    let effects = stage.step([Input::Peer(challenge.clone())]);
+    assert!(effects.send.is_empty() && effects.persist[0].must_sync);
+    assert_eq!(effects.persist[0].responses[0].context, challenge.context);
 }
 
 fn asks_for_vote() -> Input<()> {
@@ -545,10 +544,10 @@ fn asks_for_vote() -> Input<()> {
     Input::Peer(request)
 }
 
-fn refuses_challenge(term: Term) -> Input<()> {
+fn answer(term: Term, context: Bytes) -> Input<()> {
     let mut refusal =
         fixtures::message(MessageType::MsgPreVoteResp, MemberId(3), MemberId(1), term);
-    refusal.reject = true;
+    (refusal.reject, refusal.context) = (true, context);
     Input::Peer(refusal)
 }
 
@@ -590,14 +589,19 @@ fn a_follower_whose_write_hangs_falls_silent_only_towards_a_leader_that_reads_no
         (false, 3, true, 70),
     ] {
         let mut stage = stage((1..=voters).map(MemberId).collect());
-        let asks = || is_asked.then(|| refuses_challenge(Term(1)));
+        let answers_at =
+            |now: u64| is_asked.then(|| answer(Term(1), now.to_le_bytes().to_vec().into()));
         let mut heartbeat =
             fixtures::message(MessageType::MsgHeartbeat, MemberId(2), MemberId(1), Term(1));
         heartbeat.reject = does_leader_read;
         stage.step([Input::Peer(heartbeat.clone())]);
         let stated: Vec<usize> = (0..90)
-            .map(|_| [tick(), Input::Peer(heartbeat.clone())])
-            .flat_map(|inputs| stage.step(inputs.into_iter().chain(asks())).send)
+            .map(|now| {
+                [tick(), Input::Peer(heartbeat.clone())]
+                    .into_iter()
+                    .chain(answers_at(now))
+            })
+            .flat_map(|inputs| stage.step(inputs).send)
             .map(|response| Report::read(&response).write_ticks)
             .collect();
         assert_eq!(stated, Vec::from_iter(0..answers));

@@ -12,7 +12,7 @@ use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_raft::StateRole;
 use ferrite_witness::{PATIENCE_TIMEOUTS, Report, Reporter, stall_ticks};
 
-use super::{Effects, RaftStage};
+use super::{Effects, PersistJob, RaftStage};
 
 /// What one member knows about its own disk and those of the others.
 #[derive(Debug, Clone)]
@@ -45,12 +45,15 @@ impl<R> RaftStage<R> {
     pub(super) fn note_report(&mut self, message: &Message, effects: &mut Effects<R>) -> bool {
         let (from, kind) = (message.from, message.msg_type());
         self.disks.own.note(message);
+        let is_voter = self.raw.config().voters.contains(from);
         if Reporter::is_challenge(message) {
-            // An answer would count this member as quick.
-            return self.disks.own.writes.recent_ticks() < self.params.election_ticks;
+            if is_voter && !self.knows_leader() {
+                self.answer_challenge(message, effects);
+            }
+            return false;
         }
-        if !self.raw.config().voters.contains(from) || !self.knows_leader() {
-            return true;
+        if !is_voter || !self.knows_leader() {
+            return !Reporter::is_answer(message);
         }
         if self.raw.is_leader() {
             match (kind, self.disks.reports.get_mut(&from)) {
@@ -63,17 +66,38 @@ impl<R> RaftStage<R> {
             }
             return true;
         }
-        if self.disks.own.note_voter(message) {
+        if let Some(context) = self.disks.own.note_voter(message) {
             effects.send.push(Message {
                 msg_type: MessageType::MsgPreVote as i32,
                 from: self.params.id,
                 to: from,
                 term: self.raw.term() + 1,
+                context: context.into(),
                 ..Message::default()
             });
         }
-        // The answer to a challenge may have a higher term, which must not cost this member its leader.
+        // etcd's refusal of a challenge may have a higher term, which must not cost this member its leader.
         kind != MessageType::MsgPreVoteResp
+    }
+
+    /// Answers after a sync, because a member that is cut off has nothing else to write that would show a slow disk.
+    fn answer_challenge(&mut self, challenge: &Message, effects: &mut Effects<R>) {
+        let answer = Message {
+            msg_type: MessageType::MsgPreVoteResp as i32,
+            from: self.params.id,
+            to: challenge.from,
+            term: self.last_hard_state.term,
+            reject: true,
+            context: challenge.context.clone(),
+            ..Message::default()
+        };
+        self.deferred = None;
+        effects.persist.push(PersistJob {
+            hard_state: Some(self.last_hard_state),
+            responses: vec![answer],
+            must_sync: true,
+            ..PersistJob::default()
+        });
     }
 
     /// Sees each message that the core emits. Returns whether it may be sent.
