@@ -178,7 +178,10 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         from: "Some(Request::RequestTxn(txn)) => txn_cost(txn),",
         to: "Some(Request::RequestTxn(_)) => 0,",
         package: "ferrite-mvcc",
-        test: ("mvcc", "kv_rows::kv29_costs"),
+        test: (
+            "mvcc",
+            "kv_rows::kv29_quota_costs_include_nested_transactions",
+        ),
     },
     InjectedBug {
         row: "KB-02",
