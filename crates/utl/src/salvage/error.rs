@@ -20,6 +20,9 @@ pub enum SalvageError {
         /// What is wrong with it.
         reason: String,
     },
+    /// A newer database waits beside the damaged one.
+    #[error("the member has received a newer database, and has not installed it. Move member/snap/db elsewhere, rename {} to db, and run this command again", .0.display())]
+    Uninstalled(PathBuf),
     /// The name and the peer URLs of the member are unknown.
     #[error("the list of members is damaged, or lacks this member. {AS_FILE}")]
     Membership,

@@ -20,13 +20,15 @@ mod unindexed;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ferrite_bolt::{DiskFile, salvage};
 use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::Cluster;
 use ferrite_proto::MemberId;
+use ferrite_wal::Wal;
+use ferrite_wal::names::snap_db_name;
 use sha2::{Digest, Sha256};
 
 use crate::error::{ERROR, Error, Failure};
@@ -69,7 +71,10 @@ fn salvage(target: &Target, timeout: Duration) -> Result<Vec<String>, SalvageErr
     let (file, commits) = salvage::open(Box::new(locked))?;
     let log = target.wal_dir.as_deref().map(Log::read).transpose()?;
     let mut report = Report::default();
-    let source = Source::choose(&file, &commits, &target.index, log.as_ref(), &mut report)?;
+    let source = Source::choose(&file, &commits, &target.index, log.as_ref(), &mut report)
+        .map_err(|refusal| {
+            uninstalled_database(target).map_or(refusal, SalvageError::Uninstalled)
+        })?;
 
     let staging = Staging::create(target)?;
     let token = random_token();
@@ -98,6 +103,12 @@ fn salvage(target: &Target, timeout: Duration) -> Result<Vec<String>, SalvageErr
     }
     report.save(staging.path())?;
     Ok(report::summary(&staging.install()?)?)
+}
+
+/// The database that the member has received with its last raft snapshot, if it stopped before it installed that.
+fn uninstalled_database(target: &Target) -> Option<PathBuf> {
+    let record = Wal::newest_valid_snapshot(target.wal_dir.as_deref()?).ok()??;
+    Some(target.database.with_file_name(snap_db_name(record.index))).filter(|path| path.exists())
 }
 
 /// Makes a data directory of the draft. The other voters stay members: if they still run, this one must not serve beside them.

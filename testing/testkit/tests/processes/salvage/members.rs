@@ -330,3 +330,31 @@ async fn etcd_starts_from_the_salvage_of_its_own_files() {
         assert!(put(&cluster.client(0), "new", "1").await > 1_000_000_000);
     }
 }
+
+#[tokio::test]
+async fn a_received_database_that_was_not_installed_is_named_and_has_all_keys() {
+    let _shared = beside_others().await;
+    let cluster = filled(Cluster::builder().extra_args(&["--snapshot-count=10"])).await;
+    let (member, dir) = (cluster.member(0), cluster.member(0).data_dir());
+    member.terminate().await;
+    let outdated = cluster.scratch().join("outdated.db");
+    std::fs::copy(database(dir), &outdated).expect("the database");
+    zero_head_of_leaf(&outdated, 100);
+    start(member, &[]).await;
+    for n in KEYS..2 * KEYS {
+        put(&cluster.client(0), &key(n), &value(n)).await;
+    }
+    let expected = served(&cluster).await;
+    member.terminate().await;
+    let record = ferrite_wal::Wal::newest_valid_snapshot(&dir.join("member/wal"));
+    let name = ferrite_wal::names::snap_db_name(record.expect("a log").expect("a record").index);
+    let received = database(dir).with_file_name(&name);
+    std::fs::rename(database(dir), &received).expect("the database");
+    std::fs::rename(outdated, database(dir)).expect("the copy");
+
+    refusal(&salvage(dir), &format!("{name} to db"));
+    std::fs::rename(&received, database(dir)).expect("the received database");
+    success(salvage(dir));
+    start(member, &[]).await;
+    assert_eq!(served(&cluster).await, expected);
+}
