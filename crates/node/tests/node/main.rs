@@ -6,6 +6,7 @@ mod common;
 mod defragmentation;
 mod lost_log;
 mod pacing;
+mod probation;
 mod raft_stage;
 mod received_snapshots;
 mod restore;

@@ -13,9 +13,13 @@ use ferrite_raft::{Config, MemStorage, RawNode};
 use ferrite_witness::{Report, Reporter};
 use prost::Message as _;
 
-type Stage = RaftStage<()>;
+pub(crate) type Stage = RaftStage<()>;
 
 fn stage(voters: Vec<MemberId>) -> Stage {
+    stage_with_priority(voters, 1)
+}
+
+pub(crate) fn stage_with_priority(voters: Vec<MemberId>, priority: u64) -> Stage {
     let storage = MemStorage::with_conf_state(ConfState {
         voters,
         ..ConfState::default()
@@ -39,7 +43,7 @@ fn stage(voters: Vec<MemberId>) -> Stage {
         catchup_entries: 100,
         log_bytes_max: 1 << 20,
         pre_vote: true,
-        priority: 1,
+        priority,
         first_read_context: 1,
         catch_up: ferrite_node::stage::raft::CatchUpLimits {
             bytes: u64::MAX,
@@ -59,7 +63,7 @@ fn persisted(job: PersistJob) -> Input<()> {
 }
 
 /// Handles one input. All writes that result from it are durable at once.
-fn settle(stage: &mut Stage, input: Input<()>) -> Effects<()> {
+pub(crate) fn settle(stage: &mut Stage, input: Input<()>) -> Effects<()> {
     let mut all = stage.step([input]);
     let mut jobs = std::mem::take(&mut all.persist);
     while !jobs.is_empty() {
@@ -75,7 +79,7 @@ fn tick() -> Input<()> {
     Input::Tick
 }
 
-fn propose(term: Term, id: u64) -> Input<()> {
+pub(crate) fn propose(term: Term, id: u64) -> Input<()> {
     let data = Bytes::from(format!("request {id}"));
     let proposal = Proposal { id, data };
     Input::ProposeInTerm {
@@ -118,7 +122,7 @@ fn a_term_bound_proposal_is_dropped_without_a_leader() {
     assert!(effects.send.is_empty());
 }
 
-fn message(kind: MessageType, from: MemberId, term: Term) -> Input<()> {
+pub(crate) fn message(kind: MessageType, from: MemberId, term: Term) -> Input<()> {
     Input::Peer(fixtures::message(kind, from, MemberId(1), term))
 }
 

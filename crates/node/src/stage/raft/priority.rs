@@ -10,17 +10,32 @@ use ferrite_raft::StateRole;
 use ferrite_witness::stall_ticks;
 use prost::Message as _;
 
+use super::probation::Probation;
 use super::reads::context_bytes;
 use super::trial::{Progress, Trial};
 use super::{Effects, RaftStage};
 use crate::config::LEADER_PRIORITY_DEFAULT;
 use crate::pacing::constants::{
-    TRANSFER_AFTER_TIMEOUTS, TRANSFER_BURST, TRANSFER_INTERVAL_TIMEOUTS,
+    PROBATION_DOUBLINGS_MAX, TRANSFER_AFTER_TIMEOUTS, TRANSFER_BURST, TRANSFER_INTERVAL_TIMEOUTS,
 };
 
 /// Encodes and decodes a priority, so that the default is an absent field.
 fn code(priority: u64) -> u64 {
     priority ^ LEADER_PRIORITY_DEFAULT
+}
+
+/// Why a member does not lead although its priority is the higher one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PriorityEvent {
+    /// Its links have not carried the padding of a trial.
+    TrialFailed,
+    /// It has given the leadership up.
+    GaveUp {
+        /// A voter for which an entry has waited too long.
+        late_voter: Option<MemberId>,
+        /// The successor.
+        to: MemberId,
+    },
 }
 
 /// For how long a member has answered and kept up.
@@ -31,8 +46,6 @@ struct Standing {
     /// The ticks until it counts as silent.
     heard_ticks: usize,
     steady_ticks: usize,
-    /// The ticks since it has last been steady.
-    behind_ticks: usize,
 }
 
 impl Standing {
@@ -42,7 +55,6 @@ impl Standing {
         } else {
             0
         };
-        self.behind_ticks = usize::from(self.steady_ticks == 0) * (self.behind_ticks + 1);
         self.heard_ticks = self.heard_ticks.saturating_sub(1);
     }
 }
@@ -65,6 +77,8 @@ pub(super) struct Priorities {
     pub(super) trial: Trial,
     /// The term whose leader it has last asked for the leadership.
     asked_in: Term,
+    /// How often this member has given up a leadership that it had because of its priority.
+    failed_probations: u32,
     /// For a leader: its commit index at the beginning of this period, and that of the period before.
     committed: [LogIndex; 2],
     /// The tick until which this member states the priority 0, because it has given the leadership up or has failed a trial.
@@ -93,6 +107,17 @@ impl<R> RaftStage<R> {
     /// Keeps other leaders from handing over to this member until its next trial has ended.
     fn note_failed_trial(&mut self) {
         self.yield_for(2 * self.transfer_interval());
+    }
+
+    /// Lengthens the wait for the next trial: a load that has passed one trial and failed later will do so again.
+    pub(super) fn note_failed_probation(&mut self) {
+        let doublings = (self.priorities.failed_probations).min(PROBATION_DOUBLINGS_MAX);
+        self.priorities.failed_probations = doublings + 1;
+        for _ in 0..1 << doublings {
+            self.count_transfer(self.params.id);
+        }
+        self.note_failed_trial();
+        self.yield_for(self.transfer_debt());
     }
 
     fn yield_for(&mut self, ticks: usize) {
@@ -152,6 +177,9 @@ impl<R> RaftStage<R> {
             MessageType::MsgHeartbeatResp if self.raw.config().voters.contains(message.from) => {
                 let follower = state.followers.entry(message.from).or_default();
                 (follower.code, follower.heard_ticks) = (message.log_term.0, heard_ticks);
+            }
+            MessageType::MsgTimeoutNow if self.params.priority > code(state.own.code) => {
+                self.probation = Some(Probation::new(message, state.asked_in == message.term));
             }
             MessageType::MsgTransferLeader if self.raw.is_leader() => {
                 if self.is_transferring()
@@ -213,6 +241,11 @@ impl<R> RaftStage<R> {
         (self.priorities.followers.get(&id)).is_some_and(|it| it.heard_ticks > 0)
     }
 
+    /// For a leader: whether a voter has answered a heartbeat since the election.
+    pub(super) fn has_answered(&self, id: MemberId) -> bool {
+        self.priorities.followers.contains_key(&id)
+    }
+
     /// Whether a witness leaves only this member to succeed the last leader.
     fn is_only_successor(&self) -> bool {
         let is_out = |id: &MemberId| {
@@ -226,6 +259,9 @@ impl<R> RaftStage<R> {
     pub(super) fn campaign_delay(&self) -> usize {
         match self.params.priority {
             _ if self.is_only_successor() => 0,
+            _ if self.probation.as_ref().is_some_and(|it| it.has_failed) => {
+                self.params.election_ticks
+            }
             0 => self.params.election_ticks,
             own if own < code(self.priorities.best_code) => self.params.election_ticks / 2,
             _ => 0,
@@ -292,6 +328,7 @@ impl<R> RaftStage<R> {
         if asks || ticks == 0 || ticks >= 2 * self.steady_ticks() {
             if was_padding && !asks {
                 self.note_failed_trial();
+                effects.priority_event = Some(PriorityEvent::TrialFailed);
             }
             return self.priorities.end_trial();
         }
@@ -317,30 +354,6 @@ impl<R> RaftStage<R> {
         }
     }
 
-    /// Gives back a leadership that this member has asked for, if a voter with data falls behind for an election timeout soon after. The
-    /// trial cannot try the way from that voter to this member.
-    fn check_new_leadership(&mut self) {
-        let (state, election_ticks) = (&self.priorities, self.params.election_ticks);
-        let is_due = state.led_ticks <= self.steady_ticks();
-        if !is_due || state.asked_in + 1 != self.raw.term() || self.is_transferring() {
-            return;
-        }
-        // A slow disk is as slow under any leader.
-        let is_cut_off = |id: &MemberId| {
-            let behind = (state.followers.get(id)).map_or(state.led_ticks, |it| it.behind_ticks);
-            *id != self.params.id
-                && behind >= election_ticks
-                && !self.has_slow_disk(*id)
-                && !self.witnesses.stopped.contains(id)
-        };
-        let voters = &self.raw.config().voters.ids() - &self.witnesses.ids;
-        let last_leader = state.followed;
-        if voters.iter().any(is_cut_off) && self.keeps_up(last_leader) {
-            self.note_failed_trial();
-            self.raw.transfer_leader(last_leader);
-        }
-    }
-
     fn lead_by_priority(&mut self) {
         let state = &mut self.priorities;
         (state.led_ticks, state.best_code) = (state.led_ticks + 1, 0);
@@ -351,7 +364,6 @@ impl<R> RaftStage<R> {
                     .any(|(of, it)| of == *id && it.matched >= state.committed[1].max(LogIndex(1))),
             );
         }
-        self.check_new_leadership();
         if self.params.priority != 0 || self.is_transferring() {
             return;
         }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ferrite_testkit::ServerKind::{self, Etcd, Ferrite};
-use ferrite_testkit::{Builder, Cluster, Ports, calls, wait_until};
+use ferrite_testkit::{Builder, Cluster, Ports, wait_until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -174,20 +174,29 @@ async fn a_preferred_member_with_a_slow_link_to_another_follower_does_not_ask_fo
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_preferred_member_gives_the_leadership_back_if_a_follower_falls_silent_at_once() {
-    let _turn = beside_others().await;
-    let builder = Cluster::builder().members(3).election_ms(2_500);
+/// The preferred member passes its trial while nobody writes. Then its links to all members, or to the third one, become too slow.
+async fn gives_the_leadership_up(slows_all: bool, burst: u64) {
+    let mut ports = Ports::default();
+    let builder = Cluster::builder().members(3);
     let builder = builder.extra_args_at(0, &["--leader-priority=2"]);
-    let cluster = builder.start().await;
+    let (cluster, slow) = start(builder, &mut ports).await;
     cluster.move_leader(1).await;
-    let leads = async |index| {
-        let status = calls::status(&cluster.client(index)).await;
-        status
-            .header
-            .is_some_and(|it| it.member_id == status.leader)
-    };
-    wait_until("the preferred member leads", async || leads(0).await).await;
-    cluster.member(2).pause();
-    wait_until("the last leader leads again", async || leads(1).await).await;
+    wait_until("the preferred member leads", async || {
+        cluster.leader().await == 0
+    })
+    .await;
+    let third = third_voter(&cluster, "m2").await.id;
+    slow.store(if slows_all { ALL } else { third }, Ordering::Relaxed);
+    write_in_bursts(&cluster, 2, burst).await;
+    assert!(cluster.member(0).log().contains("gives the leadership up"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_preferred_member_gives_the_leadership_up_when_later_writes_are_too_much_for_its_links() {
+    let _turn = beside_others().await;
+    tokio::join!(
+        gives_the_leadership_up(true, 1),
+        gives_the_leadership_up(true, 100),
+        gives_the_leadership_up(false, 1)
+    );
 }
