@@ -45,6 +45,8 @@ struct Primary {
     term: Term,
     /// A renewal counts from this time at the earliest.
     renewals_from: Duration,
+    /// The latest time at which leases were expired or renewed. A caller may have read its clock before that, and then waited for a lock.
+    latest: Duration,
     timers: BTreeMap<i64, Timer>,
     queue: BTreeSet<(Duration, i64)>,
     checkpoints: BTreeSet<(Duration, i64)>,
@@ -146,6 +148,7 @@ impl Expiry {
         self.primary = Some(Primary {
             term,
             renewals_from: now,
+            latest: now,
             timers,
             queue: deadlines.into_iter().collect(),
             checkpoints,
@@ -190,8 +193,17 @@ impl Expiry {
         }
     }
 
+    /// Returns `now`, or a later time that another caller has given. So a lease that has expired stays expired.
+    fn advance_to(&mut self, now: Duration) -> Duration {
+        self.primary.as_mut().map_or(now, |primary| {
+            primary.latest = primary.latest.max(now);
+            primary.latest
+        })
+    }
+
     /// Renews a lease for its full TTL from now.
     pub fn renew(&mut self, id: i64, ttl_seconds: i64, now: Duration) -> Renewal {
+        let now = self.advance_to(now);
         let from = (self.primary.as_ref()).map_or(now, |primary| primary.renewals_from.max(now));
         let renewed = self.timer(from.saturating_add(seconds(ttl_seconds)), ttl_seconds, now);
         let Some(primary) = &mut self.primary else {
@@ -233,7 +245,7 @@ impl Expiry {
     /// Returns up to `limit` expired leases, the longest overdue first. They are returned again after `retry`, in
     /// case their revocation fails.
     pub fn take_expired(&mut self, now: Duration, limit: usize, retry: Duration) -> Vec<i64> {
-        let mut expired = Vec::new();
+        let (mut expired, now) = (Vec::new(), self.advance_to(now));
         let Some(primary) = &mut self.primary else {
             return expired;
         };

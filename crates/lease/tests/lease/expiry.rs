@@ -27,6 +27,18 @@ fn a_follower_expires_no_lease() {
 }
 
 #[test]
+fn a_renewal_that_has_read_the_clock_earlier_neither_revives_nor_shortens_a_lease() {
+    let mut expiry = Expiry::default();
+    expiry.promote(Term(1), s(0), s(0), &[(1, 5), (2, 10)]);
+    assert_eq!(expiry.take_expired(s(5), 10, s(12)), [1]);
+    assert_eq!(expiry.renew(1, 5, s(4)), Renewal::Expired);
+    for now in [8, 6] {
+        assert_eq!(expiry.renew(2, 10, s(now)), Renewal::Renewed);
+    }
+    assert_eq!(expiry.remaining_seconds(2, s(8)), Some(10));
+}
+
+#[test]
 fn a_new_leader_extends_every_lease_by_an_election_timeout() {
     let mut expiry = Expiry::default();
     expiry.promote(Term(1), s(100), s(1), &[(7, 10), (8, 3)]);
