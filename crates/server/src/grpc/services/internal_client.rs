@@ -290,6 +290,11 @@ impl Watcher {
 pub struct Disconnect(mpsc::Receiver<std::convert::Infallible>);
 
 impl Disconnect {
+    /// Whether the call has ended.
+    pub fn has_happened(&self) -> bool {
+        self.0.is_closed()
+    }
+
     /// Runs `work` until the call ends.
     ///
     /// # Errors

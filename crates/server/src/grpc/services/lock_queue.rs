@@ -104,13 +104,13 @@ pub struct Entered {
     pub value: Bytes,
     /// The header of the transaction.
     pub header: Option<ResponseHeader>,
-    /// Whether this call has put the key.
-    is_new: bool,
+    /// Whether this call has put the key, and has outlived that transaction. Otherwise another call may have taken the lock with it.
+    owns_key: bool,
 }
 
 impl Entered {
-    /// Runs `work` until the call ends. Unless it succeeds, leaves the queue: the key would take its turn later. The key of an
-    /// earlier call stays if it is first.
+    /// Runs `work` until the call ends. Unless it succeeds, leaves the queue: the key would take its turn later. A key that
+    /// another call may use stays if it is first.
     ///
     /// # Errors
     /// Returns the error of `work`, or code Canceled.
@@ -123,7 +123,7 @@ impl Entered {
     ) -> Result<T, Status> {
         let done = gone.unless(work).await;
         if done.is_err() {
-            let deletion = match self.is_new {
+            let deletion = match self.owns_key {
                 true => self.contender.if_own(self.contender.deletion()),
                 false => self.contender.deletion_unless_first(prefix),
             };
@@ -174,7 +174,7 @@ pub async fn enter(
         },
         value,
         header: answer.header,
-        is_new: answer.succeeded,
+        owns_key: answer.succeeded && !gone.has_happened(),
     })
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ferrite_proto::v3lockpb::LockRequest;
 use ferrite_testkit::calls::client_with_timeout;
 use ferrite_testkit::{
     Builder, Cluster, Ports, WAIT_TIMEOUT, calls, pb, put_until_accepted, requests, wait_until,
@@ -9,7 +10,7 @@ use ferrite_testkit::{
 
 use crate::durability::failpoints;
 use crate::maintenance::slow_disks::save_snapshot;
-use crate::{STABLE_ELECTION_MS, beside_others, put};
+use crate::{STABLE_ELECTION_MS, beside_others, get, put};
 
 pub(super) fn with_failpoints(members: usize) -> Builder {
     (Cluster::builder().members(members)).variable("GOFAIL_HTTP", "127.0.0.1:0")
@@ -202,4 +203,40 @@ async fn a_leader_whose_disk_hangs_at_the_commit_of_a_change_is_replaced() {
         requests::add_learner(url),
     )
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_lock_call_that_timed_out_at_a_lagging_member_does_not_release_the_lock_of_its_repetition()
+ {
+    let _turn = beside_others().await;
+    let cluster = with_failpoints(3).election_ms(STABLE_ELECTION_MS);
+    let cluster = cluster.start().await;
+    let leader = cluster.leader().await;
+    let (client, lagging) = (cluster.client(leader), cluster.member((leader + 1) % 3));
+    let request = |lease| LockRequest {
+        name: "lock".into(),
+        lease,
+    };
+    let (first, second) = (
+        calls::grant(&client, 0, 600).await,
+        calls::grant(&client, 0, 600).await,
+    );
+    client.lock().lock(request(first)).await.expect("the lock");
+    // The read waits until the member has applied that.
+    get(&cluster.client(lagging.index()), "lock").await;
+    let failpoints = failpoints::address(lagging).await;
+    failpoints::set(&failpoints, "beforeApplyOneEntryNormal", r#"1*sleep("5s")"#);
+    let hasty = client_with_timeout(lagging.endpoint(), Duration::from_secs(2));
+    assert!(hasty.lock().lock(request(second)).await.is_err());
+
+    calls::revoke(&client, first).await;
+    let held = client.lock().lock(request(second)).await.expect("the lock");
+    let before = calls::status(&client).await.raft_applied_index;
+    wait_until("the first call has cleaned up", async || {
+        calls::status(&client).await.raft_applied_index > before
+    })
+    .await;
+    let key = String::from_utf8_lossy(&held.get_ref().key);
+    assert!(get(&client, &key).await.is_some());
 }
