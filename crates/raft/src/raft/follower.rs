@@ -55,7 +55,16 @@ impl<S: Storage> Raft<S> {
         };
         if m.index < self.log.committed {
             // An old message. The leader's log contains every committed entry, so the logs match.
-            self.log.check_committed(prev, &m.entries)?;
+            match self.log.check_committed(prev, &m.entries) {
+                // A deposed leader can send a database that its successor has advanced, and under its old term. The entries that it
+                // has not committed itself prove nothing against that snapshot.
+                Err(Error::CommittedConflict { index, .. })
+                    if index + 1 == self.log.first_index() && m.commit < index =>
+                {
+                    return Ok(());
+                }
+                outcome => outcome?,
+            }
             answer.index = self.log.committed;
             self.send(answer);
             return Ok(());

@@ -140,6 +140,28 @@ fn a_member_whose_committed_entries_conflict_with_the_leader_stops_responding() 
     is_silent(&mut raw);
 }
 
+/// The leader of term 4 sends its database when a later leader has committed entry 9 of term 3 there.
+#[test]
+fn an_append_contradicts_a_snapshot_only_if_its_sender_has_committed_the_entry() {
+    let mut raw = member(Config::default());
+    let mut snapshot = message(MsgSnap, 4);
+    snapshot.snapshot = Some(fixtures::snapshot(
+        LogIndex(9),
+        Term(3),
+        Some(voters([1, 2, 3])),
+        "",
+    ));
+    raw.step(snapshot).unwrap();
+    work(&mut raw);
+    let mut late = message(MsgApp, 4);
+    (late.index, late.log_term, late.entries) = (LogIndex(8), Term(3), vec![entry(9, 4)]);
+    late.commit = LogIndex(8);
+    raw.step(late.clone()).unwrap();
+    assert_eq!(work(&mut raw), []);
+    late.commit = LogIndex(9);
+    assert!(raw.step(late).is_err_and(|error| error.is_log_fault()));
+}
+
 #[test]
 fn malformed_appends_are_refused() {
     let append = |entries: Vec<Entry>| {
