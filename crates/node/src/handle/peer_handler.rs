@@ -129,14 +129,13 @@ impl Handler for PeerHandler {
         let offer = tokio::runtime::Handle::current()
             .block_on(ask_snapshot_offer(&self.config.dialer, urls));
         let takes_index = matches!(offer, Ok(Some(_)));
-        if !takes_index {
-            // A member of etcd 3.5 moves its watchers back to the revision of the database, so it gets all that clients have seen.
-            let (reply, flushed) = std::sync::mpsc::channel();
-            self.links
-                .apply
-                .push(crate::stage::apply::Input::Flush(reply));
-            flushed.recv().map_err(|_| "this member is stopping")?;
-        }
+        // The receiver gets all that is applied. A new member refuses a database that does not list it, and one of etcd 3.5 moves its
+        // watchers back to the revision of the database.
+        let (reply, flushed) = std::sync::mpsc::channel();
+        self.links
+            .apply
+            .push(crate::stage::apply::Input::Flush(reply));
+        flushed.recv().map_err(|_| "this member is stopping")?;
         open(&self.links, msg, takes_index)
     }
 
