@@ -19,7 +19,8 @@
 //!    leader, which has every acknowledged write. Files of another history, and a new restore, are never set aside.
 //! 5. **An order is executed once** ([`directory::Force`]). So a restart is the same as a kill.
 //!
-//! [`join`] has the same argument for members that find, grow and move their cluster by themselves.
+//! [`join`] has the same argument for members that find, grow and move their cluster by themselves. [`updated_learners`] keeps an
+//! operator's promotion from giving older members of etcd another quorum.
 //!
 //! Silence is no fact. Where an answer is missing, the step is a [`Wait`] that names the way out. `docs/recover/rejoin.md` has the limits.
 
@@ -34,6 +35,7 @@ pub mod rejoin;
 pub mod repair;
 pub mod start;
 pub mod succession;
+pub mod updated_learners;
 mod wait;
 
 pub use wait::{Backoff, Wait};

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use ferrite_apply::{ApplyError, Response};
 use ferrite_injected_bugs::injected_bug;
 use ferrite_lifecycle::succession::awaits_removal;
+use ferrite_lifecycle::updated_learners::may_be_mistaken;
 use ferrite_membership::{Cluster, ConfChangeContext, Member};
 use ferrite_proto::etcdserverpb as pb;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
@@ -15,6 +16,7 @@ use ferrite_proto::{LogIndex, MemberId};
 
 use super::Node;
 use crate::error::Error;
+use crate::lifecycle::promotion;
 use crate::stage::raft::Input;
 use crate::state::{Event, ProposalResult, ReadWaiter};
 
@@ -101,8 +103,11 @@ impl Node {
         peer_urls: Vec<String>,
     ) -> Result<Vec<pb::Member>, Error> {
         self.catch_up_with_members().await?;
-        // With `--join`, a voter counts in no majority from the moment at which its move is in the log.
         let cluster = self.published().cluster();
+        if may_be_mistaken(&cluster) && cluster.member(id).is_some_and(|it| it.is_learner) {
+            return Err(Error::LearnerUpdate);
+        }
+        // With `--join`, a voter counts in no majority from the moment at which its move is in the log.
         let is_connected = |it: &&Member| {
             it.id == self.member_id() || self.transport().active_since(it.id).is_some()
         };
@@ -159,6 +164,7 @@ impl Node {
         if self.config().strict_reconfig_check && !cluster.is_ready_to_promote() {
             return Err(Error::NotEnoughStarted);
         }
+        promotion::confirm(self, &cluster, id).await?;
         let context = ConfChangeContext::for_promotion(id);
         self.configure(ConfChangeType::ConfChangeAddNode, id, context)
             .await

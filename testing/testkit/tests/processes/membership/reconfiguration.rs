@@ -305,6 +305,65 @@ async fn a_learner_is_promoted_through_a_follower_in_a_mixed_cluster() {
     );
 }
 
+/// etcd 3.6 would list the learner as a voter, refuse to apply its promotion, and count a smaller quorum from then on.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_36_DIR"]
+async fn a_learner_that_etcd_3_6_has_updated_is_not_promoted() {
+    use ServerKind::{Etcd36, Ferrite};
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().election_ms(STABLE_ELECTION_MS);
+    let cluster = builder.kinds(&[Ferrite, Ferrite, Etcd36, Ferrite]).build();
+    found(&cluster, 3).await;
+    cluster.move_leader(0).await;
+    let id = add(&cluster, &[0], 3, true).await;
+    cluster.wait_healthy().await;
+    let flags = [
+        cluster.initial_cluster(&[0, 1, 2, 3]),
+        "--initial-cluster-state=existing".to_owned(),
+    ];
+    cluster.member(3).start_once_with(&flags);
+    cluster.member(3).ready(WAIT_TIMEOUT).await;
+
+    let peer_urls = vec![cluster.member(3).peer_url().to_owned()];
+    let update = pb::MemberUpdateRequest { id, peer_urls };
+    let refused = cluster
+        .client(1)
+        .cluster()
+        .member_update(update.clone())
+        .await;
+    assert!(error_text(&refused.unwrap_err()).contains("remove it and add it again"));
+    let updated = cluster.client(2).cluster().member_update(update).await;
+    updated.expect("etcd accepts the update");
+
+    let promote = async || {
+        let promotion = pb::MemberPromoteRequest { id };
+        let refused = cluster.client(0).cluster().member_promote(promotion).await;
+        error_text(&refused.expect_err("the learner is promoted"))
+    };
+    cluster.member(2).kill9();
+    eventually(
+        "the leader names the silent member",
+        WAIT_TIMEOUT,
+        async || {
+            assert!(promote().await.contains("in sync"));
+            cluster
+                .member(0)
+                .log()
+                .contains("start or remove that member")
+                .then_some(())
+        },
+    )
+    .await;
+    cluster.member(2).start();
+    let reason = eventually("etcd answers", WAIT_TIMEOUT, async || {
+        Some(promote().await).filter(|text| !text.contains("in sync"))
+    });
+    assert_eq!(
+        reason.await,
+        "etcdserver: can only promote a learner member"
+    );
+}
+
 /// CL-06, CL-08.
 async fn updated(kind: ServerKind) {
     let cluster = Cluster::builder().kinds(&[kind]).start().await;
@@ -414,4 +473,25 @@ async fn an_invalid_peer_url_affects_only_its_member() {
     update(cluster.member(concerned).peer_url()).await;
     cluster.wait_healthy().await;
     cluster.hash_kv_all(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_member_gets_its_snapshot_although_the_leader_rarely_commits_its_database() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().members(2).extra_args(&[
+        "--backend-batch-interval=1h",
+        "--snapshot-count=10",
+        "--snapshot-catchup-entries=1",
+    ]);
+    let cluster = builder.build();
+    let live = &mut found(&cluster, 1).await;
+    for number in 0..50 {
+        put(&cluster.client(0), "key", &number.to_string()).await;
+    }
+    // A stop commits the database, so that the log can be shortened.
+    cluster.member(0).terminate().await;
+    found(&cluster, 1).await;
+    join(&cluster, live, 1).await;
+    put(&cluster.client(1), "key", "last").await;
+    assert!(cluster.member(1).log().contains("applied snapshot"));
 }
