@@ -18,8 +18,10 @@ pub(crate) struct RaftLog<S> {
     pub(crate) unstable: Unstable,
     /// Entries up to this index are durable on a quorum.
     pub(crate) committed: LogIndex,
-    /// Committed entries after this index are neither applied nor announced to followers.
+    /// Committed entries after this index are not applied.
     pub(crate) commit_limit: LogIndex,
+    /// Committed entries after this index are not announced to followers.
+    pub(crate) announcement_limit: LogIndex,
     /// Entries up to this index were returned for applying.
     pub(crate) applying: LogIndex,
     /// Entries up to this index were reported as applied.
@@ -43,6 +45,7 @@ impl<S: Storage> RaftLog<S> {
             storage,
             committed: first - 1,
             commit_limit: LogIndex::MAX,
+            announcement_limit: LogIndex::MAX,
             applying: first - 1,
             applied: first - 1,
             max_applying_size,
@@ -229,17 +232,18 @@ impl<S: Storage> RaftLog<S> {
         self.unstable.snapshot.is_some()
     }
 
-    /// The commit index as far as it may take effect.
-    pub(crate) fn released_commit(&self) -> LogIndex {
-        self.committed.min(self.commit_limit)
+    /// The commit index as far as followers may learn it.
+    pub(crate) fn announced_commit(&self) -> LogIndex {
+        self.committed.min(self.announcement_limit)
     }
 
     /// The last index that may be applied. With `allow_unstable`, entries need not be durable on this member.
     fn max_appliable(&self, allow_unstable: bool) -> LogIndex {
+        let released = self.committed.min(self.commit_limit);
         if allow_unstable {
-            return self.released_commit();
+            return released;
         }
-        self.released_commit().min(self.unstable.offset - 1)
+        released.min(self.unstable.offset - 1)
     }
 
     pub(crate) fn has_next_committed(&self, allow_unstable: bool) -> bool {

@@ -295,6 +295,22 @@ fn a_member_with_two_changes_in_its_log_applies_the_first_before_it_campaigns() 
 
 /// After a crash the member would have a committed entry under an older term, whose leader may still send another one.
 #[test]
+fn a_leader_announces_only_its_own_removal_before_it_has_stored_the_commit() {
+    for (removed, is_announced) in [(MemberId(1), true), (MemberId(2), false)] {
+        let mut stage = Led::new(2).stage;
+        settle(&mut stage, Input::ProposeConfChange(removal_of(removed)));
+        let mut stored =
+            fixtures::message(MessageType::MsgAppResp, MemberId(2), MemberId(1), Term(1));
+        stored.index = LogIndex(2);
+        let effects = stage.step([Input::Peer(stored)]);
+        assert_eq!(stage.leadership().committed, LogIndex(2));
+        assert!(effects.apply.is_empty() && !effects.persist.is_empty());
+        let announces = effects.send.iter().any(|it| it.commit == LogIndex(2));
+        assert_eq!(announces, is_announced);
+    }
+}
+
+#[test]
 fn an_entry_is_applied_only_when_the_term_of_its_commit_is_stored() {
     let mut stage = stage((1..=5).map(MemberId).collect());
     let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));

@@ -35,10 +35,10 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    pub(crate) fn limit_commit(&mut self, index: LogIndex) {
-        let before = self.log.released_commit();
-        self.log.commit_limit = index;
-        if self.state == StateRole::Leader && self.log.released_commit() > before {
+    pub(crate) fn limit_commit(&mut self, applied: LogIndex, announced: LogIndex) {
+        let before = self.log.announced_commit();
+        (self.log.commit_limit, self.log.announcement_limit) = (applied, announced);
+        if self.state == StateRole::Leader && self.log.announced_commit() > before {
             self.bcast_append();
         }
     }
@@ -68,7 +68,7 @@ impl<S: Storage> Raft<S> {
         // A learner whose promotion is committed must not get later entries without that commit index. If this leader lost them
         // in a crash, the learner would refuse its vote and could not campaign.
         let awaits_commit = pr.is_learner
-            && self.log.released_commit() < self.log.committed
+            && self.log.announced_commit() < self.log.committed
             && !injected_bug!("learner-passes-held-commit");
         if pr.is_paused() || awaits_commit {
             return false;
@@ -95,7 +95,7 @@ impl<S: Storage> Raft<S> {
             return self.maybe_send_snapshot(to);
         };
         entries.truncate(entries.partition_point(|entry| entry.index <= limit));
-        let commit = self.log.released_commit();
+        let commit = self.log.announced_commit();
         pr.sent_entries(entries.len(), sizes::payload_size(&entries));
         pr.sent_commit(commit);
         let mut m = new_message(MessageType::MsgApp, to);
@@ -144,7 +144,7 @@ impl<S: Storage> Raft<S> {
             ProgressState::Snapshot => {}
             ProgressState::Replicate => pr.inflights.free_up_to(m.index),
         }
-        let can_bump = pr.can_bump_commit(self.log.released_commit());
+        let can_bump = pr.can_bump_commit(self.log.announced_commit());
         let matched = pr.matched;
         if self.maybe_commit() {
             self.release_pending_reads();

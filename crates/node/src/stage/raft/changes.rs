@@ -2,6 +2,7 @@
 //!
 //! A membership change waits for a commit index that covers it. A start takes the membership from the database, which may be
 //! older than the change. A member that had lost the commit index would wait for the vote of a member that has left.
+//! Only a leader's own removal is announced at once: if that leader lost its office during the sync, it would leave with the news.
 //!
 //! Every commit waits for the term in which this member has learned of it. A start takes all entries in the database for
 //! committed. Under an older term, the member would take a late append of that term for proof of a damaged log.
@@ -62,7 +63,10 @@ impl<R> RaftStage<R> {
             Some(first) if !injected_bug!("apply-change-before-commit-is-stored") => *first - 1,
             _ => LogIndex::MAX,
         };
-        self.raw.limit_commit(limit);
+        let own_removal = self.witnesses.own_removal;
+        let is_leaving = own_removal.is_some_and(|index| index - 1 == limit);
+        let announced = if is_leaving { LogIndex::MAX } else { limit };
+        self.raw.limit_commit(limit, announced);
     }
 
     /// Describes a difference between the core's membership and the one that was applied at `index`. A database from another
