@@ -7,7 +7,7 @@ use ferrite_proto::{MemberId, Term};
 use ferrite_witness::Report;
 
 use crate::raft_stage::{Stage, message, propose, settle, stage_with_priority};
-use Follower::{Away, Current, Late, SlowDisk, Stopped};
+use Follower::{Away, Current, Late, SlowDisk};
 
 const LAST_LEADER: MemberId = MemberId(2);
 const THIRD: MemberId = MemberId(3);
@@ -22,7 +22,6 @@ enum Follower {
     /// The same, and it reports writes of a second.
     SlowDisk,
     Away,
-    Stopped,
 }
 
 /// What the leader has done.
@@ -73,10 +72,8 @@ fn successor(priority: u64, follows_trial: bool) -> Stage {
 }
 
 fn answer(stage: &mut Stage, from: MemberId, follower: Follower) {
-    match follower {
-        Away => return,
-        Stopped => return drop(settle(stage, Input::Stopped(from))),
-        Current | Late | SlowDisk => {}
+    if follower == Away {
+        return;
     }
     let mut response = fixtures::message(MessageType::MsgHeartbeatResp, from, MemberId(1), TERM);
     let report = Report {
@@ -139,9 +136,21 @@ fn a_leader_without_a_higher_priority_stays_behind_slow_links() {
 }
 
 #[test]
-fn a_voter_that_catches_up_after_a_restart_does_not_end_the_probation() {
+fn a_leader_that_has_given_up_in_vain_does_not_try_again_for_two_minutes() {
+    let mut stage = successor(2, false);
+    assert_eq!(run(&mut stage, 10, [Current; 2]), Reaction::Stays);
+    let transfer = Reaction::TransfersTo(LAST_LEADER);
+    assert_eq!(run(&mut stage, 30, [Current, Late]), transfer);
+    for followers in [[Current; 2], [Current, Late], [Current; 2]] {
+        assert_eq!(run(&mut stage, 500, followers), Reaction::Stays);
+    }
+    assert_eq!(run(&mut stage, 30, [Current, Late]), transfer);
+}
+
+#[test]
+fn a_voter_that_catches_up_after_an_absence_does_not_end_the_probation() {
     let mut stage = successor(2, true);
-    for (ticks, third) in [(10, Current), (50, Stopped), (100, Late), (10, Current)] {
+    for (ticks, third) in [(10, Current), (50, Away), (100, Late), (10, Current)] {
         assert_eq!(run(&mut stage, ticks, [Current, third]), Reaction::Stays);
     }
     let reaction = run(&mut stage, 30, [Current, Late]);

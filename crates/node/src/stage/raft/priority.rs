@@ -10,7 +10,6 @@ use ferrite_raft::StateRole;
 use ferrite_witness::stall_ticks;
 use prost::Message as _;
 
-use super::probation::Probation;
 use super::reads::context_bytes;
 use super::trial::{Progress, Trial};
 use super::{Effects, RaftStage};
@@ -76,13 +75,15 @@ pub(super) struct Priorities {
     /// For a follower that wants to lead.
     pub(super) trial: Trial,
     /// The term whose leader it has last asked for the leadership.
-    asked_in: Term,
+    asked_in: Option<Term>,
     /// How often this member has given up a leadership that it had because of its priority.
     failed_probations: u32,
     /// For a leader: its commit index at the beginning of this period, and that of the period before.
     committed: [LogIndex; 2],
-    /// The tick until which this member states the priority 0, because it has given the leadership up or has failed a trial.
+    /// The tick until which this member states the priority 0, because it has given the leadership up.
     yields_until: usize,
+    /// The same after a failed trial or probation. Until then it also campaigns late.
+    demoted_until: usize,
     /// By member: the tick at which its earlier transfers are forgotten.
     debts: BTreeMap<MemberId, usize>,
 }
@@ -100,13 +101,14 @@ impl<R> RaftStage<R> {
 
     /// Keeps the leadership from coming straight back to this member.
     pub(super) fn yield_leadership(&mut self) {
-        self.yield_for(self.steady_ticks());
+        self.priorities.yields_until = self.priorities.now + self.steady_ticks();
         self.priorities.end_trial();
     }
 
     /// Keeps other leaders from handing over to this member until its next trial has ended.
     fn note_failed_trial(&mut self) {
-        self.yield_for(2 * self.transfer_interval());
+        let ticks = self.transfer_debt().max(2 * self.transfer_interval());
+        self.priorities.demoted_until = self.priorities.now + ticks;
     }
 
     /// Lengthens the wait for the next trial: a load that has passed one trial and failed later will do so again.
@@ -117,12 +119,6 @@ impl<R> RaftStage<R> {
             self.count_transfer(self.params.id);
         }
         self.note_failed_trial();
-        self.yield_for(self.transfer_debt());
-    }
-
-    fn yield_for(&mut self, ticks: usize) {
-        let state = &mut self.priorities;
-        state.yields_until = state.yields_until.max(state.now + ticks);
     }
 
     fn transfer_interval(&self) -> usize {
@@ -178,9 +174,6 @@ impl<R> RaftStage<R> {
                 let follower = state.followers.entry(message.from).or_default();
                 (follower.code, follower.heard_ticks) = (message.log_term.0, heard_ticks);
             }
-            MessageType::MsgTimeoutNow if self.params.priority > code(state.own.code) => {
-                self.probation = Some(Probation::new(message, state.asked_in == message.term));
-            }
             MessageType::MsgTransferLeader if self.raw.is_leader() => {
                 if self.is_transferring()
                     || self.successors().all(|(_, id)| id != message.from)
@@ -207,7 +200,9 @@ impl<R> RaftStage<R> {
                     .max()
                     .map_or(LogIndex::ZERO, |(priority, _)| LogIndex(code(priority)));
             }
-            MessageType::MsgHeartbeatResp if self.priorities.now < self.priorities.yields_until => {
+            MessageType::MsgHeartbeatResp
+                if self.is_demoted() || self.priorities.now < self.priorities.yields_until =>
+            {
                 message.log_term = Term(code(0))
             }
             MessageType::MsgHeartbeatResp => message.log_term = Term(code(self.params.priority)),
@@ -241,9 +236,25 @@ impl<R> RaftStage<R> {
         (self.priorities.followers.get(&id)).is_some_and(|it| it.heard_ticks > 0)
     }
 
-    /// For a leader: whether a voter has answered a heartbeat since the election.
-    pub(super) fn has_answered(&self, id: MemberId) -> bool {
-        self.priorities.followers.contains_key(&id)
+    /// For a leader: whether a voter has answered its trial, and nothing since. A trial cannot try the way from that voter to this member.
+    pub(super) fn is_silent_since_trial(&self, id: MemberId) -> bool {
+        self.priorities
+            .asked_in
+            .is_some_and(|term| term + 1 == self.raw.term())
+            && id != self.params.id
+            && !self.priorities.followers.contains_key(&id)
+            && !self.witnesses.stopped.contains(&id)
+    }
+
+    /// Whether this member has failed a trial or a probation, and therefore counts as one with the priority 0.
+    fn is_demoted(&self) -> bool {
+        self.priorities.now < self.priorities.demoted_until
+    }
+
+    /// Whether the priority may be why this member leads: it is above the default, or above that of the last leader.
+    pub(super) fn is_preferred(&self) -> bool {
+        let lowest = code(self.priorities.own.code).min(LEADER_PRIORITY_DEFAULT);
+        self.params.priority > lowest && !self.is_demoted()
     }
 
     /// Whether a witness leaves only this member to succeed the last leader.
@@ -259,9 +270,7 @@ impl<R> RaftStage<R> {
     pub(super) fn campaign_delay(&self) -> usize {
         match self.params.priority {
             _ if self.is_only_successor() => 0,
-            _ if self.probation.as_ref().is_some_and(|it| it.has_failed) => {
-                self.params.election_ticks
-            }
+            _ if self.is_demoted() => self.params.election_ticks,
             0 => self.params.election_ticks,
             own if own < code(self.priorities.best_code) => self.params.election_ticks / 2,
             _ => 0,
@@ -322,7 +331,9 @@ impl<R> RaftStage<R> {
         }
         let asks = ticks >= self.steady_ticks() && progress == Progress::AllSent;
         if asks {
-            (self.priorities.asked_in, self.priorities.yields_until) = (self.raw.term(), 0);
+            let state = &mut self.priorities;
+            (state.asked_in, state.yields_until, state.demoted_until) =
+                (Some(self.raw.term()), 0, 0);
             self.raw.transfer_leader(id);
         }
         if asks || ticks == 0 || ticks >= 2 * self.steady_ticks() {
