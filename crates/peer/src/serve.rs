@@ -225,19 +225,25 @@ fn no_content() -> Response<Body> {
     response
 }
 
-/// Response to a message that was sent to the wrong member, or by a removed one. An etcd member takes either for its
-/// own removal and stops; Ferrite members check the text.
+/// Response to a message that was sent to the wrong member, or by a removed one. A member of etcd takes every 403 for its own
+/// removal and stops.
 fn forbidden(why: Rejected) -> Option<Response<Body>> {
-    let text = match why {
-        Rejected::Removed => r#"{"message":"cannot process message from removed member"}"#,
-        Rejected::Mismatch => r#"{"message":"cannot process message to mismatch member"}"#,
+    let (status, text) = match why {
+        Rejected::Removed => (
+            StatusCode::FORBIDDEN,
+            r#"{"message":"cannot process message from removed member"}"#,
+        ),
+        Rejected::Mismatch => (
+            StatusCode::INTERNAL_SERVER_ERROR,
+            r#"{"message":"cannot process message to mismatch member"}"#,
+        ),
         Rejected::Unwanted => {
             return Some(plain(StatusCode::PRECONDITION_FAILED, &refused_text(why)));
         }
         Rejected::Refused(_) => return None,
     };
     let mut response = Response::new(full_body(text));
-    *response.status_mut() = StatusCode::FORBIDDEN;
+    *response.status_mut() = status;
     response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

@@ -93,7 +93,7 @@ async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
     for (body, status, text) in [
         (vec![0xff; 5], 400, "error unmarshalling raft message\n"),
         (msg(0xdead, 0xab).encode_to_vec(), 403, removed),
-        (msg(1, 2).encode_to_vec(), 403, mismatch),
+        (msg(1, 2).encode_to_vec(), 500, mismatch),
         (msg(1, 0xab).encode_to_vec(), 204, ""),
     ] {
         check_post("/raft", &body, status, text).await;
