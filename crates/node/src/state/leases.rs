@@ -260,9 +260,10 @@ impl LeaseManager {
         // This comes first, so that the leases and their deadlines are at least as new.
         let may_renew =
             has_read || (self.renews_without_read && self.pending_revocation(id).is_none());
-        let lives = self.view.ttl(id);
         let now = self.clock(now);
         let mut state = self.state.lock();
+        // Under the lock, so that the deadline cannot belong to a later lease with this ID.
+        let lives = self.view.ttl(id);
         if !self.leads_in(state.expiry.term()) {
             return RenewalOutcome::NotPrimary;
         }
