@@ -2,6 +2,7 @@
 
 use ferrite_apply::Response as Applied;
 use ferrite_auth::{AuthInfo, Checker, Error as AuthError, State};
+use ferrite_membership::Version;
 use ferrite_node::Error;
 use ferrite_node::handle::decision::ANY_AUTH_REVISION;
 use ferrite_node::state::ProposalStage;
@@ -242,7 +243,9 @@ impl LocalMember {
                     .is_admin_permitted(&auth_info)
                     .is_ok()
             };
-            let auth_revision = match request.lease_revoke.is_some() && is_admin() {
+            let may_differ =
+                || self.node.published().cluster().version < Some(Version::new(3, 6, 0));
+            let auth_revision = match request.lease_revoke.is_some() && may_differ() && is_admin() {
                 true => ANY_AUTH_REVISION,
                 false => auth_info.revision,
             };
