@@ -148,6 +148,11 @@ impl InternalClient {
         }
     }
 
+    /// Whether authentication is enabled.
+    pub fn has_authentication(&self) -> bool {
+        self.kv.member.node.auth().enabled()
+    }
+
     /// Deletes one key.
     ///
     /// # Errors

@@ -104,8 +104,11 @@ pub struct Entered {
     pub value: Bytes,
     /// The header of the transaction.
     pub header: Option<ResponseHeader>,
-    /// Whether this call has put the key, and has outlived that transaction. Otherwise another call may have taken the lock with it.
-    owns_key: bool,
+    /// Whether this call has put the key. An earlier call that has ended may delete its key late; this call then enters again.
+    pub is_new: bool,
+    /// Whether this call deletes the key at its end even if that is first. A repetition at another member may hold the lock with it,
+    /// so this is true only where etcd deletes it too.
+    deletes_first: bool,
 }
 
 impl Entered {
@@ -123,7 +126,7 @@ impl Entered {
     ) -> Result<T, Status> {
         let done = gone.unless(work).await;
         if done.is_err() {
-            let deletion = match self.owns_key {
+            let deletion = match self.deletes_first {
                 true => self.contender.if_own(self.contender.deletion()),
                 false => self.contender.deletion_unless_first(prefix),
             };
@@ -174,7 +177,8 @@ pub async fn enter(
         },
         value,
         header: answer.header,
-        owns_key: answer.succeeded && !gone.has_happened(),
+        is_new: answer.succeeded,
+        deletes_first: answer.succeeded && !gone.has_happened() && !client.has_authentication(),
     })
 }
 

@@ -5,10 +5,12 @@ use std::time::Duration;
 use ferrite_proto::v3lockpb::LockRequest;
 use ferrite_testkit::calls::client_with_timeout;
 use ferrite_testkit::{
-    Builder, Cluster, Ports, WAIT_TIMEOUT, calls, pb, put_until_accepted, requests, wait_until,
+    Builder, Client, Cluster, Ports, WAIT_TIMEOUT, calls, pb, put_until_accepted, requests,
+    wait_until,
 };
 
 use crate::durability::failpoints;
+use crate::limits::fairness::patient;
 use crate::maintenance::slow_disks::save_snapshot;
 use crate::{STABLE_ELECTION_MS, beside_others, get, put};
 
@@ -205,38 +207,54 @@ async fn a_leader_whose_disk_hangs_at_the_commit_of_a_change_is_replaced() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs failpoints"]
-async fn a_lock_call_that_timed_out_at_a_lagging_member_does_not_release_the_lock_of_its_repetition()
- {
-    let _turn = beside_others().await;
+/// A call for a lock times out at a member that lags, and is repeated at the leader. The holder leaves before or after the first
+/// call cleans up.
+async fn the_repetition_keeps_the_lock(waits_for_cleanup: bool) {
     let cluster = with_failpoints(3).election_ms(STABLE_ELECTION_MS);
     let cluster = cluster.start().await;
     let leader = cluster.leader().await;
-    let (client, lagging) = (cluster.client(leader), cluster.member((leader + 1) % 3));
-    let request = |lease| LockRequest {
-        name: "lock".into(),
-        lease,
+    let (client, lagging) = (patient(&cluster, leader), cluster.member((leader + 1) % 3));
+    let lock = async |client: &Client, lease| {
+        let name = "lock".into();
+        client.lock().lock(LockRequest { name, lease }).await
     };
-    let (first, second) = (
-        calls::grant(&client, 0, 600).await,
-        calls::grant(&client, 0, 600).await,
-    );
-    client.lock().lock(request(first)).await.expect("the lock");
+    for lease in [1, 2] {
+        calls::grant(&client, lease, 600).await;
+    }
+    lock(&client, 1).await.expect("the lock");
     // The read waits until the member has applied that.
     get(&cluster.client(lagging.index()), "lock").await;
     let failpoints = failpoints::address(lagging).await;
-    failpoints::set(&failpoints, "beforeApplyOneEntryNormal", r#"1*sleep("5s")"#);
+    failpoints::set(&failpoints, "beforeApplyOneEntryNormal", r#"1*sleep("6s")"#);
     let hasty = client_with_timeout(lagging.endpoint(), Duration::from_secs(2));
-    assert!(hasty.lock().lock(request(second)).await.is_err());
+    assert!(lock(&hasty, 2).await.is_err());
 
-    calls::revoke(&client, first).await;
-    let held = client.lock().lock(request(second)).await.expect("the lock");
-    let before = calls::status(&client).await.raft_applied_index;
+    let index = async || calls::status(&client).await.raft_applied_index;
+    let before = index().await;
+    let release = async {
+        // The repetition and the cleanup are one entry each.
+        let entries = 1 + u64::from(waits_for_cleanup);
+        wait_until("the repetition waits", async || {
+            index().await >= before + entries
+        })
+        .await;
+        calls::revoke(&client, 1).await;
+    };
+    let (held, ()) = tokio::join!(lock(&client, 2), release);
+    held.expect("the lock");
     wait_until("the first call has cleaned up", async || {
-        calls::status(&client).await.raft_applied_index > before
+        index().await >= before + 3
     })
     .await;
-    let key = String::from_utf8_lossy(&held.get_ref().key);
-    assert!(get(&client, &key).await.is_some());
+    assert!(get(&client, "lock/2").await.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_lock_call_that_timed_out_at_a_lagging_member_does_not_cost_its_repetition_the_lock() {
+    let _turn = beside_others().await;
+    tokio::join!(
+        the_repetition_keeps_the_lock(false),
+        the_repetition_keeps_the_lock(true)
+    );
 }
