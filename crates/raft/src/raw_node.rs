@@ -289,10 +289,10 @@ impl<S: Storage> RawNode<S> {
         self.raft.limit_appends(ids, index);
     }
 
-    /// Keeps commits from taking effect: no entry after `applied` is returned for applying, and a leader announces
-    /// none after `announced` as committed.
-    pub fn limit_commit(&mut self, applied: LogIndex, announced: LogIndex) {
-        self.raft.limit_commit(applied, announced);
+    /// Keeps the commit of the entries after `index` from taking effect: they are not returned for applying, and a
+    /// leader does not announce them as committed to the member that is `leaving`.
+    pub fn limit_commit(&mut self, index: LogIndex, leaving: MemberId) {
+        self.raft.limit_commit(index, leaving);
     }
 
     /// The highest position that a quorum has reached, if each member has this one.

@@ -68,8 +68,14 @@ fn replace_values(message: &mut Message, replacement: &'static [u8]) {
 
 /// Whether an entry removes this member.
 pub fn removes(entry: &Entry, id: MemberId) -> bool {
-    entry.entry_type == EntryType::EntryConfChange as i32
-        && ConfChange::decode(entry.data.clone()).is_ok_and(|it| {
-            (it.change_type, it.node_id) == (ConfChangeType::ConfChangeRemoveNode as i32, id)
-        })
+    removed_by(entry) == Some(id)
+}
+
+/// The member that an entry removes.
+pub fn removed_by(entry: &Entry) -> Option<MemberId> {
+    let is_change = entry.entry_type == EntryType::EntryConfChange as i32;
+    let change = is_change
+        .then(|| ConfChange::decode(entry.data.clone()))?
+        .ok()?;
+    (change.change_type == ConfChangeType::ConfChangeRemoveNode as i32).then_some(change.node_id)
 }

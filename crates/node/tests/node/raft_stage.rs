@@ -295,18 +295,24 @@ fn a_member_with_two_changes_in_its_log_applies_the_first_before_it_campaigns() 
 
 /// After a crash the member would have a committed entry under an older term, whose leader may still send another one.
 #[test]
-fn a_leader_announces_only_its_own_removal_before_it_has_stored_the_commit() {
-    for (removed, is_announced) in [(MemberId(1), true), (MemberId(2), false)] {
-        let mut stage = Led::new(2).stage;
-        settle(&mut stage, Input::ProposeConfChange(removal_of(removed)));
+fn only_the_removed_member_learns_of_a_commit_after_the_leader_has_stored_it() {
+    let told = |effects: &Effects<()>| {
+        let appends = effects.send.iter().filter(|it| it.commit == LogIndex(2));
+        Vec::from_iter(appends.map(|it| it.to.0))
+    };
+    for (removed, at_once, later) in [(1, vec![2, 3], vec![]), (3, vec![2], vec![3])] {
+        let mut stage = Led::new(3).stage;
+        let removal = removal_of(MemberId(removed));
+        settle(&mut stage, Input::ProposeConfChange(removal));
         let mut stored =
             fixtures::message(MessageType::MsgAppResp, MemberId(2), MemberId(1), Term(1));
         stored.index = LogIndex(2);
         let effects = stage.step([Input::Peer(stored)]);
-        assert_eq!(stage.leadership().committed, LogIndex(2));
-        assert!(effects.apply.is_empty() && !effects.persist.is_empty());
-        let announces = effects.send.iter().any(|it| it.commit == LogIndex(2));
-        assert_eq!(announces, is_announced);
+        assert!(effects.apply.is_empty());
+        assert_eq!(told(&effects), at_once);
+        let effects = stage.step(effects.persist.into_iter().map(persisted));
+        assert!(!effects.apply.is_empty());
+        assert_eq!(told(&effects), later);
     }
 }
 

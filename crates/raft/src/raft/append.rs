@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 
@@ -35,11 +34,13 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    pub(crate) fn limit_commit(&mut self, applied: LogIndex, announced: LogIndex) {
-        let before = self.log.announced_commit();
-        (self.log.commit_limit, self.log.announcement_limit) = (applied, announced);
-        if self.state == StateRole::Leader && self.log.announced_commit() > before {
-            self.bcast_append();
+    pub(crate) fn limit_commit(&mut self, index: LogIndex, leaving: MemberId) {
+        let withheld = self.log.leaving;
+        let before = self.log.commit_for(withheld);
+        (self.log.commit_limit, self.log.leaving) = (index, leaving);
+        let is_released = withheld != self.id && self.log.commit_for(withheld) > before;
+        if self.state == StateRole::Leader && is_released {
+            self.send_append(withheld);
         }
     }
 
@@ -65,12 +66,7 @@ impl<S: Storage> Raft<S> {
         let Some(pr) = self.trk.progress.get_mut(&to) else {
             return false;
         };
-        // A learner whose promotion is committed must not get later entries without that commit index. If this leader lost them
-        // in a crash, the learner would refuse its vote and could not campaign.
-        let awaits_commit = pr.is_learner
-            && self.log.announced_commit() < self.log.committed
-            && !injected_bug!("learner-passes-held-commit");
-        if pr.is_paused() || awaits_commit {
+        if pr.is_paused() {
             return false;
         }
         let index = pr.next - 1;
@@ -95,7 +91,7 @@ impl<S: Storage> Raft<S> {
             return self.maybe_send_snapshot(to);
         };
         entries.truncate(entries.partition_point(|entry| entry.index <= limit));
-        let commit = self.log.announced_commit();
+        let commit = self.log.commit_for(to);
         pr.sent_entries(entries.len(), sizes::payload_size(&entries));
         pr.sent_commit(commit);
         let mut m = new_message(MessageType::MsgApp, to);
@@ -144,7 +140,7 @@ impl<S: Storage> Raft<S> {
             ProgressState::Snapshot => {}
             ProgressState::Replicate => pr.inflights.free_up_to(m.index),
         }
-        let can_bump = pr.can_bump_commit(self.log.announced_commit());
+        let can_bump = pr.can_bump_commit(self.log.commit_for(from));
         let matched = pr.matched;
         if self.maybe_commit() {
             self.release_pending_reads();

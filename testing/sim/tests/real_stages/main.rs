@@ -199,11 +199,6 @@ fn the_checker_finds_each_injected_bug() {
             SHRINKING,
             "does not become whole",
         ),
-        (
-            "learner-passes-held-commit",
-            PROMOTING,
-            "does not become whole",
-        ),
         ("old-log-survives-snapshot", DEPOSED, "a stage panics"),
         ("repeat-read-context", READS, "a read context is used twice"),
     ] {

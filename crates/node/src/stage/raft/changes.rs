@@ -1,18 +1,19 @@
-//! Commits that take effect only after a sync of this member's log. Until then the core neither applies nor announces them.
+//! Commits that take effect only after a sync of this member's log. Until then the core does not apply them.
 //!
 //! A membership change waits for a commit index that covers it. A start takes the membership from the database, which may be
 //! older than the change. A member that had lost the commit index would wait for the vote of a member that has left.
-//! Only a leader's own removal is announced at once: if that leader lost its office during the sync, it would leave with the news.
+//! For the same reason, a leader tells a member of its removal only then. It tells all others at once, as a leader of etcd does.
 //!
 //! Every commit waits for the term in which this member has learned of it. A start takes all entries in the database for
 //! committed. Under an older term, the member would take a late append of that term for proof of a damaged log.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::Cluster;
-use ferrite_proto::LogIndex;
 use ferrite_proto::raftpb::{Entry, EntryType};
+use ferrite_proto::{LogIndex, MemberId};
+use ferrite_witness::wire;
 
 use super::RaftStage;
 
@@ -24,8 +25,8 @@ pub(super) fn is_change(entry: &Entry) -> bool {
 /// The membership changes in the log.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LoggedChanges {
-    /// The indexes of those after the commit index on disk.
-    unstored: BTreeSet<LogIndex>,
+    /// Those after the commit index on disk, with the member that each removes.
+    unstored: BTreeMap<LogIndex, Option<MemberId>>,
     /// The index of the last one, even if another entry has replaced it.
     pub(super) last: LogIndex,
 }
@@ -34,22 +35,22 @@ impl LoggedChanges {
     /// Notes entries that the log gets. They replace those from their first index on.
     pub(super) fn note_entries(&mut self, entries: &[Entry]) {
         if let Some(first) = entries.first() {
-            self.unstored.retain(|index| *index < first.index);
+            self.unstored.retain(|index, _| *index < first.index);
         }
         for change in entries.iter().filter(|entry| is_change(entry)) {
-            self.unstored.insert(change.index);
+            self.unstored.insert(change.index, wire::removed_by(change));
             self.last = change.index;
         }
     }
 
     /// Notes a commit index that the log stage has written. It was synced if [`Self::needs_sync`] said so.
     pub(super) fn note_stored(&mut self, commit: LogIndex) {
-        self.unstored.retain(|index| *index > commit);
+        self.unstored.retain(|index, _| *index > commit);
     }
 
     /// Whether a commit index that grows from `before` to `after` covers another change.
     pub(super) fn needs_sync(&self, before: LogIndex, after: LogIndex) -> bool {
-        (self.unstored.iter()).any(|index| before < *index && *index <= after)
+        (self.unstored.keys()).any(|index| before < *index && *index <= after)
             && !injected_bug!("apply-change-before-commit-is-stored")
     }
 }
@@ -58,15 +59,15 @@ impl<R> RaftStage<R> {
     /// Tells the core the last index that may take effect.
     pub(super) fn limit_commit(&mut self) {
         let stored = self.raw.storage().hard_state();
-        let limit = match self.changes.unstored.first() {
-            _ if stored.term < self.raw.term() => stored.commit,
-            Some(first) if !injected_bug!("apply-change-before-commit-is-stored") => *first - 1,
-            _ => LogIndex::MAX,
+        let (limit, leaving) = match self.changes.unstored.first_key_value() {
+            _ if stored.term < self.raw.term() => (stored.commit, None),
+            Some((first, removed)) if !injected_bug!("apply-change-before-commit-is-stored") => {
+                (*first - 1, *removed)
+            }
+            _ => (LogIndex::MAX, None),
         };
-        let own_removal = self.witnesses.own_removal;
-        let is_leaving = own_removal.is_some_and(|index| index - 1 == limit);
-        let announced = if is_leaving { LogIndex::MAX } else { limit };
-        self.raw.limit_commit(limit, announced);
+        self.raw
+            .limit_commit(limit, leaving.unwrap_or(MemberId::NONE));
     }
 
     /// Describes a difference between the core's membership and the one that was applied at `index`. A database from another
