@@ -3,11 +3,13 @@
 //! These versions take their members from the version-2 store, which is in the `.snap` files and in raft snapshots. Their buckets
 //! can be empty, lack promotions and new URLs, or hold the members from before a restore. Raft would count a wrong quorum with them.
 
+use std::collections::BTreeSet;
+
 use ferrite_bolt::Error as BoltError;
 use ferrite_membership::{Cluster, bucket, v2store};
 use ferrite_mvcc::Backend;
 use ferrite_mvcc::schema::Bucket;
-use ferrite_proto::raftpb::{ConfChange, ConfState, Entry, EntryType, Snapshot};
+use ferrite_proto::raftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, Snapshot};
 use ferrite_proto::{LogIndex, MemberId, walpb};
 use prost::Message;
 
@@ -91,6 +93,29 @@ pub fn of_log(
         }
     }
     Ok(corrected(stored, cluster))
+}
+
+/// A voter of the `stored` membership that raft counts as a learner, after the `record` and the `entries` up to the `applied` one.
+/// etcd 3.6 lists a learner as a voter after an update of its URLs.
+pub fn updated_learner(
+    stored: &Cluster,
+    record: &walpb::Snapshot,
+    entries: &[Entry],
+    applied: LogIndex,
+) -> Option<MemberId> {
+    let state = record.conf_state.iter();
+    let mut learners = BTreeSet::from_iter(state.flat_map(|it| it.learners.iter().copied()));
+    let changes = (entries.iter())
+        .filter(|it| it.index <= applied && it.entry_type == EntryType::EntryConfChange as i32)
+        .filter_map(|entry| ConfChange::decode(entry.data.clone()).ok());
+    for change in changes {
+        match ConfChangeType::try_from(change.change_type) {
+            Ok(ConfChangeType::ConfChangeAddLearnerNode) => learners.insert(change.node_id),
+            Ok(ConfChangeType::ConfChangeAddNode) => learners.remove(&change.node_id),
+            _ => continue,
+        };
+    }
+    (stored.voters().map(|it| it.id)).find(|id| learners.contains(id))
 }
 
 /// Warns of each voter that neither the `record` nor the `entries` after it name. etcd 3.6 keeps the outdated members of a database,

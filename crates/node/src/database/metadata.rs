@@ -8,6 +8,7 @@ use ferrite_membership::version_policy::{STORAGE_VERSION_SINCE, ServerTooOld, Un
 use ferrite_membership::{Cluster, Version, bucket};
 use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_mvcc::{Backend, FileView, ReadError};
+use ferrite_proto::raftpb::Entry;
 use ferrite_proto::{LogIndex, MemberId, Term, walpb};
 
 use super::engine::Engine;
@@ -154,6 +155,15 @@ impl DatabaseMetadata {
     pub(crate) fn outdated_learner(&self, record: &walpb::Snapshot) -> Option<MemberId> {
         let voters = &record.conf_state.as_ref()?.voters;
         (self.cluster.learners().map(|it| it.id)).find(|id| voters.contains(id))
+    }
+
+    /// A voter in this file that is a learner by the `record` and the `entries` after it.
+    pub(crate) fn updated_learner(
+        &self,
+        record: &walpb::Snapshot,
+        entries: &[Entry],
+    ) -> Option<MemberId> {
+        super::members::updated_learner(&self.cluster, record, entries, self.progress.index)
     }
 
     /// The cluster version.

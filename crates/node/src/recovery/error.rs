@@ -86,6 +86,11 @@ pub enum StartError {
         "the database lists member {0:x} as a learner, but the log knows it as a voter: etcd 3.6 has kept outdated members from etcd 3.5. Remove this member and add it anew, or move its data directory away and start it with --auto-rejoin"
     )]
     OutdatedLearner(MemberId),
+    /// etcd 3.6 has counted a member as a learner, and lists it as a voter.
+    #[error(
+        "the database lists member {0:x} as a voter, but the log knows it as a learner: etcd 3.6 does that after an update of its URLs. Start etcd again, remove member {0:x}, and add it anew"
+    )]
+    UpdatedLearner(MemberId),
     /// The log's commit index is beyond its last entry.
     #[error(
         "the log has committed index {commit}, but ends at {last}: entries are missing from it; remove this member and add it anew"

@@ -336,18 +336,26 @@ fn knows_history(disk: &Disk, config: &Config) -> Result<bool, StartError> {
     Ok(identity.is_some_and(|it| it.history != History::default()))
 }
 
-/// Refuses the database of etcd 3.6 if it lists a voter as a learner. That version counts its quorum by raft's configuration, and
-/// Ferrite by the database. A correction would be no safer: if another program has run here, it has counted by the database too.
-fn check_promotions(
+/// Refuses the database of etcd 3.6 if it lists a voter as a learner, or the reverse. That version counts its quorum by raft's
+/// configuration, and Ferrite by the database. A correction would be no safer: if another program has run here, it has counted by the
+/// database too.
+fn check_roles(
+    (disk, config): (&Disk, &Config),
     engine: &Engine,
     facts: &DatabaseMetadata,
     record: &walpb::Snapshot,
 ) -> Result<(), StartError> {
     let has_commit_of_etcd = engine.view().is_ok_and(|view| view.tx().stamp().is_none());
-    match facts.outdated_learner(record) {
-        Some(id) if has_commit_of_etcd && facts.version() == Some(Version::new(3, 6, 0)) => {
-            Err(StartError::OutdatedLearner(id))
-        }
+    if !has_commit_of_etcd || facts.version() != Some(Version::new(3, 6, 0)) {
+        return Ok(());
+    }
+    if let Some(id) = facts.outdated_learner(record) {
+        return Err(StartError::OutdatedLearner(id));
+    }
+    // The start reports a log that cannot be read.
+    let log = Wal::read_on(&**disk.fs(), &config.wal_dir(), record).ok();
+    match log.and_then(|log| facts.updated_learner(record, &log.entries)) {
+        Some(id) if !config.force_new_cluster => Err(StartError::UpdatedLearner(id)),
         _ => Ok(()),
     }
 }
@@ -536,7 +544,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         facts = read_metadata(config, &engine)?;
     }
     facts.check_versions()?;
-    check_promotions(&engine, &facts, &record)?;
+    check_roles((disk, config), &engine, &facts, &record)?;
     engine = defragment_at_start(disk, config, engine)?;
     let options = disk.wal_options(config, ZEROING_PAUSE);
     let (mut wal, mut recovered) = with_wal_repair(disk, &wal_dir, || {

@@ -225,7 +225,8 @@ impl ApplyStage {
             waiters: CommitWaiters::default(),
             scheduled_compaction_is_buffered: false,
             frozen_position: applier.progress(),
-            force_snapshot: false,
+            // A crash may have come between the commit of a downgrade and its snapshot.
+            force_snapshot: applier.cluster().version.is_some_and(version::is_older),
             last_snapshot: params.last_snapshot,
             due_snapshots: Vec::new(),
             repair: RepairState::default(),

@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ferrite_testkit::{
-    Cluster, Member, ServerKind, WAIT_TIMEOUT, calls, ferrite_program, pb, requests, wait_until,
+    Cluster, Member, ServerKind, WAIT_TIMEOUT, calls, ferrite_program, pb, put_until_accepted,
+    requests, wait_until,
 };
 use serde_json::Value;
 use tokio::task::JoinSet;
 
+use crate::durability::failpoints;
 use crate::{beside_others, put};
 use ServerKind::{Etcd34, Etcd35, Etcd36, Ferrite};
 
@@ -115,7 +117,7 @@ async fn promotion_survives_etcd_3_6(version: &str) {
     let third = cluster.member(2);
     // Enough entries for a `.snap` file of etcd 3.6.
     for _ in 0..4 {
-        put(&cluster.client(2), "k", "v").await;
+        put_until_accepted(&cluster.client(2), "k").await;
     }
     for index in (0..2).filter(|_| version == "3.6") {
         cluster.member(index).terminate().await;
@@ -354,4 +356,66 @@ async fn a_member_that_etcd_3_5_has_promoted_after_restoring_a_newer_backup_vote
     first.terminate().await;
     first.start_as_with(Ferrite, &[HOLD]);
     assert_lists_voters(&cluster, 0, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_36_DIR"]
+async fn a_learner_that_etcd_3_6_lists_as_a_voter_must_be_removed_before_a_takeover() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().kinds(&[Etcd36]).start().await;
+    let (member, client) = (cluster.member(0), cluster.client(0));
+    await_cluster_version(member, "3.6").await;
+    let id = calls::add_member(&client, requests::add_learner("http://127.0.0.1:1")).await;
+    // etcd drops a change that comes before raft has heard that the last one is applied.
+    put(&client, "k", "v").await;
+    let peer_urls = vec!["http://127.0.0.1:2".to_owned()];
+    let update = pb::MemberUpdateRequest { id, peer_urls };
+    client
+        .cluster()
+        .member_update(update)
+        .await
+        .expect("an update");
+    member.terminate().await;
+    member.start_as_with(Ferrite, &[]);
+    member.await_log("the log knows it as a learner").await;
+    member.exit(WAIT_TIMEOUT).await;
+
+    member.start_as_with(Etcd36, &["--strict-reconfig-check=false"]);
+    member.ready(WAIT_TIMEOUT).await;
+    calls::remove_member(&cluster.client(0), id).await;
+    member.terminate().await;
+    member.start_as_with(Ferrite, &[]);
+    assert_lists_voters(&cluster, 0, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_36_DIR, failpoints"]
+async fn etcd_3_6_starts_after_a_downgrade_that_a_crash_has_interrupted() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().variable("GOFAIL_HTTP", "127.0.0.1:0");
+    let cluster = builder.start().await;
+    let member = cluster.member(0);
+    await_cluster_version(member, "3.7").await;
+    let address = failpoints::address(member).await;
+    failpoints::set(&address, "raftBeforeWALSaveSnaphot", "panic");
+    let enable = pb::DowngradeRequest {
+        action: pb::downgrade_request::DowngradeAction::Enable as i32,
+        version: "3.6".to_owned(),
+    };
+    let enabled = cluster.client(0).maintenance().downgrade(enable).await;
+    enabled.expect("a downgrade");
+    member.exit(WAIT_TIMEOUT).await;
+    member.start();
+    member.ready(WAIT_TIMEOUT).await;
+    let wal = member.data_dir().join("member/wal");
+    wait_until("the downgrade has its snapshot", async || {
+        let record = ferrite_wal::Wal::newest_valid_snapshot(&wal);
+        let has_record = record.is_ok_and(|it| it.is_some_and(|it| it.index.0 > 0));
+        has_record && calls::status(&cluster.client(0)).await.storage_version == "3.6.0"
+    })
+    .await;
+    member.terminate().await;
+    member.start_as_with(Etcd36, &[]);
+    member.ready(WAIT_TIMEOUT).await;
+    put(&cluster.client(0), "k", "v").await;
 }
