@@ -111,11 +111,10 @@ fn log_priority_event(event: &PriorityEvent) {
             target: "raft",
             "this member has the higher priority, but does not ask for the leadership: its links have not carried the current writes"
         ),
-        PriorityEvent::GaveUp { late_voter, to } => tracing::warn!(
+        PriorityEvent::GaveUp { to } => tracing::warn!(
             target: "raft",
             successor = format!("{to:x}"),
-            "late-member-id" = late_voter.map(|id| format!("{id:x}")),
-            "this member leads because of its priority, and gives the leadership up: its entries reach other members too late"
+            "this member leads because of its priority, and gives the leadership up: its entries reach no quorum in time"
         ),
     }
 }

@@ -1,4 +1,4 @@
-//! A member that leads because of its priority gives the leadership up when its links, and nothing else, delay its entries.
+//! A member that leads because of its priority gives the leadership up when its links, and nothing else, delay its commits.
 
 use ferrite_fixtures as fixtures;
 use ferrite_node::stage::raft::{Input, PriorityEvent};
@@ -24,44 +24,12 @@ enum Follower {
     Away,
 }
 
-/// What the leader has done.
-#[derive(Debug, PartialEq, Eq)]
-enum Reaction {
-    Stays,
-    TransfersTo(MemberId),
-    /// It has told this member to campaign, and has stepped down.
-    AbdicatesFor(MemberId),
-}
-
-/// Follows a leader of the default priority until the trial has passed.
-fn pass_trial(stage: &mut Stage) {
-    for _ in 0..100 {
-        settle(
-            stage,
-            message(MessageType::MsgHeartbeat, LAST_LEADER, Term(1)),
-        );
-        for sent in settle(stage, Input::Tick).send {
-            let kind = MessageType::MsgReadIndexResp;
-            let mut response = fixtures::message(kind, LAST_LEADER, MemberId(1), Term(1));
-            match sent.msg_type() {
-                MessageType::MsgTransferLeader => return,
-                MessageType::MsgReadIndex => response.entries = sent.entries,
-                _ => continue,
-            }
-            settle(stage, Input::Peer(response));
-        }
-    }
-    panic!("the trial has not passed");
-}
-
 /// A leader of three voters, to which one of the default priority has handed over.
-fn successor(priority: u64, follows_trial: bool) -> Stage {
+fn successor(priority: u64) -> Stage {
     let mut stage = stage_with_priority(vec![MemberId(1), LAST_LEADER, THIRD], priority);
-    if follows_trial {
-        pass_trial(&mut stage);
-    }
     for kind in [MessageType::MsgHeartbeat, MessageType::MsgTimeoutNow] {
         settle(&mut stage, message(kind, LAST_LEADER, Term(1)));
+        settle(&mut stage, Input::Tick);
     }
     settle(
         &mut stage,
@@ -89,93 +57,45 @@ fn answer(stage: &mut Stage, from: MemberId, follower: Follower) {
     }
 }
 
-/// Proposes an entry at each tick.
-fn run(stage: &mut Stage, ticks: u64, followers: [Follower; 2]) -> Reaction {
+/// Proposes an entry at each tick. If the leader steps down, returns the member that it has told to campaign.
+fn run(stage: &mut Stage, ticks: u64, followers: [Follower; 2]) -> Option<MemberId> {
     for id in 0..ticks {
         answer(stage, LAST_LEADER, followers[0]);
         answer(stage, THIRD, followers[1]);
         settle(stage, propose(TERM, id));
         let effects = settle(stage, Input::Tick);
-        let Some(PriorityEvent::GaveUp { to, .. }) = effects.priority_event else {
-            assert!(stage.leadership().is_leader);
-            continue;
-        };
-        if stage.leadership().is_leader {
-            return Reaction::TransfersTo(stage.core().basic_status().lead_transferee);
+        if !stage.leadership().is_leader {
+            let mut sent = effects.send.iter();
+            let order = sent.find(|it| it.msg_type() == MessageType::MsgTimeoutNow);
+            let to = order.expect("an order to campaign").to;
+            assert_eq!(effects.priority_event, Some(PriorityEvent::GaveUp { to }));
+            return Some(to);
         }
-        let mut orders = effects.send.iter();
-        assert!(orders.any(|it| (it.msg_type(), it.to) == (MessageType::MsgTimeoutNow, to)));
-        return Reaction::AbdicatesFor(to);
     }
-    Reaction::Stays
+    None
 }
 
 #[test]
-fn a_leader_by_priority_gives_up_after_two_seconds_of_a_wait_that_only_its_links_explain() {
-    for (followers, expected) in [
-        ([Current, Late], Reaction::TransfersTo(LAST_LEADER)),
-        ([Late, Current], Reaction::TransfersTo(THIRD)),
-        ([Late, Late], Reaction::AbdicatesFor(THIRD)),
-        ([Current, SlowDisk], Reaction::Stays),
-        ([SlowDisk, SlowDisk], Reaction::Stays),
-        ([Current, Away], Reaction::Stays),
-        ([Late, Away], Reaction::Stays),
+fn a_preferred_leader_gives_up_when_only_its_links_have_delayed_a_commit_for_two_seconds() {
+    for (priority, followers, expected) in [
+        (2, [Late, Late], Some(LAST_LEADER)),
+        (1, [Late, Late], None),
+        (2, [Current, Late], None),
+        (2, [Late, SlowDisk], None),
+        (2, [Late, Away], None),
     ] {
-        let mut stage = successor(2, false);
-        assert_eq!(run(&mut stage, 600, [Current; 2]), Reaction::Stays);
-        assert_eq!(run(&mut stage, 19, followers), Reaction::Stays);
+        let mut stage = successor(priority);
+        assert_eq!(run(&mut stage, 600, [Current; 2]), None);
+        assert_eq!(run(&mut stage, 19, followers), None);
         assert_eq!(run(&mut stage, 100, followers), expected);
     }
 }
 
 #[test]
-fn a_leader_without_a_higher_priority_stays_behind_slow_links() {
-    let mut stage = successor(1, false);
-    assert_eq!(run(&mut stage, 10, [Current; 2]), Reaction::Stays);
-    assert_eq!(run(&mut stage, 100, [Late; 2]), Reaction::Stays);
-}
-
-#[test]
-fn a_leader_that_has_given_up_in_vain_does_not_try_again_for_two_minutes() {
-    let mut stage = successor(2, false);
-    assert_eq!(run(&mut stage, 10, [Current; 2]), Reaction::Stays);
-    let transfer = Reaction::TransfersTo(LAST_LEADER);
-    assert_eq!(run(&mut stage, 30, [Current, Late]), transfer);
-    for followers in [[Current; 2], [Current, Late], [Current; 2]] {
-        assert_eq!(run(&mut stage, 500, followers), Reaction::Stays);
-    }
-    assert_eq!(run(&mut stage, 30, [Current, Late]), transfer);
-}
-
-#[test]
-fn a_voter_that_catches_up_after_an_absence_does_not_end_the_probation() {
-    let mut stage = successor(2, true);
-    for (ticks, third) in [(10, Current), (50, Away), (100, Late), (10, Current)] {
-        assert_eq!(run(&mut stage, ticks, [Current, third]), Reaction::Stays);
-    }
-    let reaction = run(&mut stage, 30, [Current, Late]);
-    assert_eq!(reaction, Reaction::TransfersTo(LAST_LEADER));
-}
-
-#[test]
-fn a_voter_that_never_answers_counts_only_if_a_trial_has_just_heard_it() {
-    for (follows_trial, expected) in [
-        (true, Reaction::TransfersTo(LAST_LEADER)),
-        (false, Reaction::Stays),
-    ] {
-        let mut stage = successor(2, follows_trial);
-        assert_eq!(run(&mut stage, 30, [Current, Away]), expected);
-    }
-}
-
-#[test]
-fn a_leader_that_has_abdicated_leaves_the_others_two_seconds_for_their_election() {
-    let mut stage = successor(2, false);
-    assert_eq!(run(&mut stage, 10, [Current; 2]), Reaction::Stays);
-    assert_eq!(
-        run(&mut stage, 30, [Late; 2]),
-        Reaction::AbdicatesFor(THIRD)
-    );
+fn a_leader_that_has_given_up_leaves_the_others_two_seconds_for_their_election() {
+    let mut stage = successor(2);
+    assert_eq!(run(&mut stage, 10, [Current; 2]), None);
+    assert!(run(&mut stage, 30, [Late; 2]).is_some());
     let campaigns = |_: &u64| {
         let sent = settle(&mut stage, Input::Tick).send;
         sent.iter()

@@ -30,8 +30,6 @@ pub enum PriorityEvent {
     TrialFailed,
     /// It has given the leadership up.
     GaveUp {
-        /// A voter for which an entry has waited too long.
-        late_voter: Option<MemberId>,
         /// The successor.
         to: MemberId,
     },
@@ -74,8 +72,6 @@ pub(super) struct Priorities {
     followed: MemberId,
     /// For a follower that wants to lead.
     pub(super) trial: Trial,
-    /// The term whose leader it has last asked for the leadership.
-    asked_in: Option<Term>,
     /// How often this member has given up a leadership that it had because of its priority.
     failed_probations: u32,
     /// For a leader: its commit index at the beginning of this period, and that of the period before.
@@ -236,14 +232,9 @@ impl<R> RaftStage<R> {
         (self.priorities.followers.get(&id)).is_some_and(|it| it.heard_ticks > 0)
     }
 
-    /// For a leader: whether a voter has answered its trial, and nothing since. A trial cannot try the way from that voter to this member.
-    pub(super) fn is_silent_since_trial(&self, id: MemberId) -> bool {
-        self.priorities
-            .asked_in
-            .is_some_and(|term| term + 1 == self.raw.term())
-            && id != self.params.id
-            && !self.priorities.followers.contains_key(&id)
-            && !self.witnesses.stopped.contains(&id)
+    /// The last leader that this member has followed.
+    pub(super) fn last_followed(&self) -> MemberId {
+        self.priorities.followed
     }
 
     /// Whether this member has failed a trial or a probation, and therefore counts as one with the priority 0.
@@ -331,9 +322,7 @@ impl<R> RaftStage<R> {
         }
         let asks = ticks >= self.steady_ticks() && progress == Progress::AllSent;
         if asks {
-            let state = &mut self.priorities;
-            (state.asked_in, state.yields_until, state.demoted_until) =
-                (Some(self.raw.term()), 0, 0);
+            (self.priorities.yields_until, self.priorities.demoted_until) = (0, 0);
             self.raw.transfer_leader(id);
         }
         if asks || ticks == 0 || ticks >= 2 * self.steady_ticks() {

@@ -174,8 +174,8 @@ async fn a_preferred_member_with_a_slow_link_to_another_follower_does_not_ask_fo
     );
 }
 
-/// The preferred member passes its trial while nobody writes. Then its links to all members, or to the third one, become too slow.
-async fn gives_the_leadership_up(slows_all: bool, burst: u64) {
+/// The preferred member passes its trial while nobody writes. Then its links become too slow.
+async fn gives_the_leadership_up(burst: u64) {
     let mut ports = Ports::default();
     let builder = Cluster::builder().members(3);
     let builder = builder.extra_args_at(0, &["--leader-priority=2"]);
@@ -185,8 +185,7 @@ async fn gives_the_leadership_up(slows_all: bool, burst: u64) {
         cluster.leader().await == 0
     })
     .await;
-    let third = third_voter(&cluster, "m2").await.id;
-    slow.store(if slows_all { ALL } else { third }, Ordering::Relaxed);
+    slow.store(ALL, Ordering::Relaxed);
     write_in_bursts(&cluster, 2, burst).await;
     assert!(cluster.member(0).log().contains("gives the leadership up"));
 }
@@ -194,9 +193,5 @@ async fn gives_the_leadership_up(slows_all: bool, burst: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_preferred_member_gives_the_leadership_up_when_later_writes_are_too_much_for_its_links() {
     let _turn = beside_others().await;
-    tokio::join!(
-        gives_the_leadership_up(true, 1),
-        gives_the_leadership_up(true, 100),
-        gives_the_leadership_up(false, 1)
-    );
+    tokio::join!(gives_the_leadership_up(1), gives_the_leadership_up(100));
 }
