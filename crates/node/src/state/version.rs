@@ -14,11 +14,6 @@ pub fn check_program(cluster: Version) -> Result<(), ServerTooOld> {
     version_policy::check_program(SERVER_VERSION, cluster)
 }
 
-/// Whether members of an older version than this server's may be in the cluster, or may follow this one on its data directory.
-pub fn is_older(cluster: Version) -> bool {
-    cluster < SERVER_VERSION.without_patch()
-}
-
 /// Whether this server can read a database of this storage version.
 ///
 /// # Errors

@@ -148,7 +148,7 @@ async fn campaign(
     mut gone: Disconnect,
 ) -> Result<CampaignResponse, Status> {
     let prefix = lock_queue::prefix(&request.name);
-    let value = request.value.clone();
+    let value = request.value;
     let entered =
         lock_queue::enter(&client, &mut gone, &prefix, request.lease, value.clone()).await?;
     let candidate = &entered.contender;
@@ -163,10 +163,6 @@ async fn campaign(
         let confirmed = entered
             .or_leave(&client, &mut gone, &prefix, waited)
             .await?;
-        if confirmed.is_none() && !entered.is_new {
-            let again = Box::pin(campaign(client, request, gone)).await;
-            return again.map_err(|_| status::election_not_leader());
-        }
         confirmed.ok_or_else(status::election_not_leader)?;
     }
     Ok(CampaignResponse {

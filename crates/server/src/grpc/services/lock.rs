@@ -62,10 +62,6 @@ async fn lock(
         let confirmed = entered
             .or_leave(&client, &mut gone, &prefix, waited)
             .await?;
-        if confirmed.is_none() && !entered.is_new {
-            let again = Box::pin(lock(client, request, gone)).await;
-            return again.map_err(|_| status::lock_session_expired());
-        }
         header = Some(confirmed.ok_or_else(status::lock_session_expired)?);
     }
     Ok(LockResponse {

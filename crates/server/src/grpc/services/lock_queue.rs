@@ -17,6 +17,7 @@ use tonic::Status;
 
 use super::internal_client::{Disconnect, InternalClient, WatchUpdate};
 use super::unexpected_response;
+use crate::grpc::status;
 
 /// A contender for a lock or an election.
 pub struct Contender {
@@ -104,8 +105,6 @@ pub struct Entered {
     pub value: Bytes,
     /// The header of the transaction.
     pub header: Option<ResponseHeader>,
-    /// Whether this call has put the key. An earlier call that has ended may delete its key late; this call then enters again.
-    pub is_new: bool,
     /// Whether this call deletes the key at its end even if that is first. A repetition at another member may hold the lock with it,
     /// so this is true only where etcd deletes it too.
     deletes_first: bool,
@@ -159,6 +158,11 @@ pub async fn enter(
         failure: vec![get(key.clone()), holder],
     };
     let answer = client.txn_unless(gone, txn).await?;
+    let has_ended = gone.has_happened();
+    if has_ended && !answer.succeeded {
+        // The key may be that of a repetition which has overtaken this call.
+        return Err(status::canceled());
+    }
     let own = if answer.succeeded {
         answer.header.map(|header| (header.revision, value))
     } else {
@@ -177,8 +181,7 @@ pub async fn enter(
         },
         value,
         header: answer.header,
-        is_new: answer.succeeded,
-        deletes_first: answer.succeeded && !gone.has_happened() && !client.has_authentication(),
+        deletes_first: answer.succeeded && !has_ended && !client.has_authentication(),
     })
 }
 
