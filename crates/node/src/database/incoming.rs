@@ -118,7 +118,7 @@ impl Incoming {
         let stored = facts.cluster(0);
         let state = (self.snapshot.metadata.as_ref()).and_then(|it| it.conf_state.as_ref());
         let cluster = match is_reliable {
-            true => members::with_promotions(&stored, state),
+            true => members::with_roles(&stored, state),
             false => members::corrected(
                 &stored,
                 members::of_snapshot(&self.snapshot).map_err(damaged)?,

@@ -3,8 +3,6 @@
 //! These versions take their members from the version-2 store, which is in the `.snap` files and in raft snapshots. Their buckets
 //! can be empty, lack promotions and new URLs, or hold the members from before a restore. Raft would count a wrong quorum with them.
 
-use std::collections::BTreeSet;
-
 use ferrite_bolt::Error as BoltError;
 use ferrite_membership::{Cluster, bucket, v2store};
 use ferrite_mvcc::Backend;
@@ -43,12 +41,13 @@ pub fn of_snapshot(snapshot: &Snapshot) -> Result<Cluster, ferrite_membership::E
     Ok(cluster)
 }
 
-/// Returns the `stored` membership, in which the voters of an earlier or equally old configuration of raft are no learners. No voter is
-/// ever demoted. etcd 3.6 keeps the outdated learners of a database that it has received from 3.5, and counts them as voters.
-pub fn with_promotions(stored: &Cluster, state: Option<&ConfState>) -> Cluster {
+/// Returns the `stored` membership with the roles that raft's configuration has at the same index. etcd 3.6 counts by that. Its database
+/// keeps the outdated learners of one that it has received from 3.5, and lists a learner as a voter after an update of its URLs.
+pub fn with_roles(stored: &Cluster, state: Option<&ConfState>) -> Cluster {
     let mut cluster = stored.clone();
     for (id, member) in &mut cluster.members {
         member.is_learner &= state.is_none_or(|state| !state.voters.contains(id));
+        member.is_learner |= state.is_some_and(|state| state.learners.contains(id));
     }
     cluster
 }
@@ -103,19 +102,20 @@ pub fn updated_learner(
     entries: &[Entry],
     applied: LogIndex,
 ) -> Option<MemberId> {
-    let state = record.conf_state.iter();
-    let mut learners = BTreeSet::from_iter(state.flat_map(|it| it.learners.iter().copied()));
+    let state = record.conf_state.clone().unwrap_or_default();
+    let (mut voters, mut learners) = (state.voters, state.learners);
     let changes = (entries.iter())
         .filter(|it| it.index <= applied && it.entry_type == EntryType::EntryConfChange as i32)
         .filter_map(|entry| ConfChange::decode(entry.data.clone()).ok());
     for change in changes {
         match ConfChangeType::try_from(change.change_type) {
-            Ok(ConfChangeType::ConfChangeAddLearnerNode) => learners.insert(change.node_id),
-            Ok(ConfChangeType::ConfChangeAddNode) => learners.remove(&change.node_id),
-            _ => continue,
-        };
+            Ok(ConfChangeType::ConfChangeAddLearnerNode) => learners.push(change.node_id),
+            Ok(ConfChangeType::ConfChangeAddNode) => voters.push(change.node_id),
+            _ => {}
+        }
     }
-    (stored.voters().map(|it| it.id)).find(|id| learners.contains(id))
+    // No voter is ever demoted, so its addition as a learner came earlier or was refused.
+    (stored.voters().map(|it| it.id)).find(|id| learners.contains(id) && !voters.contains(id))
 }
 
 /// Warns of each voter that neither the `record` nor the `entries` after it name. etcd 3.6 keeps the outdated members of a database,

@@ -20,7 +20,7 @@ use ferrite_apply::{
 };
 use ferrite_failpoints::failpoint;
 use ferrite_injected_bugs::{injected_bug, invariant, rare_branch};
-use ferrite_membership::version_policy::STORAGE_VERSION_SINCE;
+use ferrite_membership::version_policy::{STORAGE_VERSION_SINCE, active_downgrade};
 use ferrite_membership::{Change, Cluster, Version};
 use ferrite_metrics::Operation;
 use ferrite_mvcc::schema::{self, Bucket};
@@ -226,7 +226,7 @@ impl ApplyStage {
             scheduled_compaction_is_buffered: false,
             frozen_position: applier.progress(),
             // A crash may have come between the commit of a downgrade and its snapshot.
-            force_snapshot: applier.cluster().version.is_some_and(version::is_older),
+            force_snapshot: active_downgrade(applier.cluster()).is_some(),
             last_snapshot: params.last_snapshot,
             due_snapshots: Vec::new(),
             repair: RepairState::default(),
