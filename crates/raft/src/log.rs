@@ -2,7 +2,7 @@
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::raftpb::{Entry, Snapshot};
-use ferrite_proto::{LogIndex, MemberId, Term};
+use ferrite_proto::{LogIndex, Term};
 
 use crate::error::Error;
 use crate::sizes;
@@ -20,8 +20,8 @@ pub(crate) struct RaftLog<S> {
     pub(crate) committed: LogIndex,
     /// Committed entries after this index are not applied.
     pub(crate) commit_limit: LogIndex,
-    /// The member that must not learn of those commits either, because they remove it.
-    pub(crate) leaving: MemberId,
+    /// Whether followers must not learn of those commits either.
+    pub(crate) withholds_commit: bool,
     /// Entries up to this index were returned for applying.
     pub(crate) applying: LogIndex,
     /// Entries up to this index were reported as applied.
@@ -45,7 +45,7 @@ impl<S: Storage> RaftLog<S> {
             storage,
             committed: first - 1,
             commit_limit: LogIndex::MAX,
-            leaving: MemberId::NONE,
+            withholds_commit: false,
             applying: first - 1,
             applied: first - 1,
             max_applying_size,
@@ -232,9 +232,9 @@ impl<S: Storage> RaftLog<S> {
         self.unstable.snapshot.is_some()
     }
 
-    /// The commit index as far as this member may learn it.
-    pub(crate) fn commit_for(&self, id: MemberId) -> LogIndex {
-        match id == self.leaving {
+    /// The commit index as far as followers may learn it.
+    pub(crate) fn announced_commit(&self) -> LogIndex {
+        match self.withholds_commit {
             true => self.committed.min(self.commit_limit),
             false => self.committed,
         }

@@ -289,10 +289,10 @@ impl<S: Storage> RawNode<S> {
         self.raft.limit_appends(ids, index);
     }
 
-    /// Keeps the commit of the entries after `index` from taking effect: they are not returned for applying, and a
-    /// leader does not announce them as committed to the member that is `leaving`.
-    pub fn limit_commit(&mut self, index: LogIndex, leaving: MemberId) {
-        self.raft.limit_commit(index, leaving);
+    /// Keeps the commit of the entries after `index` from taking effect: they are not returned for applying. A
+    /// leader that `withholds` it does not announce them as committed either.
+    pub fn limit_commit(&mut self, index: LogIndex, withholds: bool) {
+        self.raft.limit_commit(index, withholds);
     }
 
     /// The highest position that a quorum has reached, if each member has this one.

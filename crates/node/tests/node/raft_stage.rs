@@ -295,13 +295,19 @@ fn a_member_with_two_changes_in_its_log_applies_the_first_before_it_campaigns() 
 
 /// After a crash the member would have a committed entry under an older term, whose leader may still send another one.
 #[test]
-fn only_the_removed_member_learns_of_a_commit_after_the_leader_has_stored_it() {
+fn only_the_removal_of_a_voter_that_answers_is_announced_after_its_commit_is_stored() {
     let told = |effects: &Effects<()>| {
         let appends = effects.send.iter().filter(|it| it.commit == LogIndex(2));
         Vec::from_iter(appends.map(|it| it.to.0))
     };
-    for (removed, at_once, later) in [(1, vec![2, 3], vec![]), (3, vec![2], vec![3])] {
-        let mut stage = Led::new(3).stage;
+    for (removed, third, at_once, later) in [
+        (1, follower(0, 0), vec![2, 3], vec![]),
+        (3, follower(0, 0), vec![], vec![2, 3]),
+        (3, AWAY, vec![2, 3], vec![]),
+    ] {
+        let mut led = Led::new(3);
+        led.run(25, |_| vec![follower(0, 0), third]);
+        let mut stage = led.stage;
         let removal = removal_of(MemberId(removed));
         settle(&mut stage, Input::ProposeConfChange(removal));
         let mut stored =

@@ -34,13 +34,11 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    pub(crate) fn limit_commit(&mut self, index: LogIndex, leaving: MemberId) {
-        let withheld = self.log.leaving;
-        let before = self.log.commit_for(withheld);
-        (self.log.commit_limit, self.log.leaving) = (index, leaving);
-        let is_released = withheld != self.id && self.log.commit_for(withheld) > before;
-        if self.state == StateRole::Leader && is_released {
-            self.send_append(withheld);
+    pub(crate) fn limit_commit(&mut self, index: LogIndex, withholds: bool) {
+        let before = self.log.announced_commit();
+        (self.log.commit_limit, self.log.withholds_commit) = (index, withholds);
+        if self.state == StateRole::Leader && self.log.announced_commit() > before {
+            self.bcast_append();
         }
     }
 
@@ -91,7 +89,7 @@ impl<S: Storage> Raft<S> {
             return self.maybe_send_snapshot(to);
         };
         entries.truncate(entries.partition_point(|entry| entry.index <= limit));
-        let commit = self.log.commit_for(to);
+        let commit = self.log.announced_commit();
         pr.sent_entries(entries.len(), sizes::payload_size(&entries));
         pr.sent_commit(commit);
         let mut m = new_message(MessageType::MsgApp, to);
@@ -140,7 +138,7 @@ impl<S: Storage> Raft<S> {
             ProgressState::Snapshot => {}
             ProgressState::Replicate => pr.inflights.free_up_to(m.index),
         }
-        let can_bump = pr.can_bump_commit(self.log.commit_for(from));
+        let can_bump = pr.can_bump_commit(self.log.announced_commit());
         let matched = pr.matched;
         if self.maybe_commit() {
             self.release_pending_reads();

@@ -52,13 +52,13 @@ impl<S: Storage> Raft<S> {
 
     pub(super) fn bcast_heartbeat(&mut self) {
         let context = self.read_only.heartbeat_context();
+        let committed = self.log.announced_commit();
         let mut msgs = std::mem::take(&mut self.msgs);
         for (&id, pr) in &mut self.trk.progress {
             if id == self.id {
                 continue;
             }
             let mut m = new_message(MessageType::MsgHeartbeat, id);
-            let committed = self.log.commit_for(id);
             // Never send a commit index beyond the entries that the member is known to have.
             m.commit = pr.matched.min(committed);
             if injected_bug!("heartbeat-commits-all") {

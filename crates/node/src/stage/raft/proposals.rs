@@ -67,11 +67,10 @@ impl<R> RaftStage<R> {
         }
     }
 
-    /// Before the commit index of a change is stored, no follower knows of it, and has checked the next change without it.
+    /// Before a change is committed, no follower knows of it, and has checked the next change without it.
     fn is_applying_change(&self) -> bool {
         let (pending, status) = (self.raw.pending_conf_index(), self.raw.basic_status());
-        status.applied.max(self.raw.config_index()) < pending
-            && pending <= self.raw.storage().hard_state().commit
+        status.applied.max(self.raw.config_index()) < pending && pending <= status.hard_state.commit
     }
 
     fn hold_forwarded(&mut self, message: Message) {

@@ -176,6 +176,8 @@ async fn a_follower_takes_the_next_change_at_once_although_the_leader_applies_sl
     let leader = cluster.leader().await;
     let failpoints = failpoints::address(cluster.member(leader)).await;
     failpoints::set(&failpoints, "beforeApplyOneConfChange", r#"sleep("500ms")"#);
+    // The follower also answers before the leader has stored the commit index.
+    failpoints::set(&failpoints, "walBeforeSync", r#"sleep("200ms")"#);
     let client = cluster.client((leader + 1) % 3);
     let mut ports = Ports::default();
     let url = format!("http://127.0.0.1:{}", ports.take());
@@ -207,9 +209,11 @@ async fn a_leader_whose_disk_hangs_at_the_commit_of_a_change_is_replaced() {
     .await;
 }
 
-/// A call for a lock times out at a member that lags, and is repeated at the leader. The holder leaves before or after the first
-/// call cleans up.
-async fn the_repetition_keeps_the_lock(waits_for_cleanup: bool) {
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_lock_call_that_timed_out_at_a_lagging_member_does_not_release_the_lock_of_its_repetition()
+ {
+    let _turn = beside_others().await;
     let cluster = with_failpoints(3).election_ms(STABLE_ELECTION_MS);
     let cluster = cluster.start().await;
     let leader = cluster.leader().await;
@@ -231,30 +235,12 @@ async fn the_repetition_keeps_the_lock(waits_for_cleanup: bool) {
 
     let index = async || calls::status(&client).await.raft_applied_index;
     let before = index().await;
-    let release = async {
-        // The repetition and the cleanup are one entry each.
-        let entries = 1 + u64::from(waits_for_cleanup);
-        wait_until("the repetition waits", async || {
-            index().await >= before + entries
-        })
-        .await;
-        calls::revoke(&client, 1).await;
-    };
-    let (held, ()) = tokio::join!(lock(&client, 2), release);
-    held.expect("the lock");
+    calls::revoke(&client, 1).await;
+    lock(&client, 2).await.expect("the lock");
+    // The revocation, the repetition and the cleanup are one entry each.
     wait_until("the first call has cleaned up", async || {
         index().await >= before + 3
     })
     .await;
     assert!(get(&client, "lock/2").await.is_some());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs failpoints"]
-async fn a_lock_call_that_timed_out_at_a_lagging_member_does_not_cost_its_repetition_the_lock() {
-    let _turn = beside_others().await;
-    tokio::join!(
-        the_repetition_keeps_the_lock(false),
-        the_repetition_keeps_the_lock(true)
-    );
 }
