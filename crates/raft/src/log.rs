@@ -2,7 +2,7 @@
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::raftpb::{Entry, Snapshot};
-use ferrite_proto::{LogIndex, Term};
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 use crate::error::Error;
 use crate::sizes;
@@ -20,8 +20,8 @@ pub(crate) struct RaftLog<S> {
     pub(crate) committed: LogIndex,
     /// Committed entries after this index are not applied.
     pub(crate) commit_limit: LogIndex,
-    /// Whether followers must not learn of those commits either.
-    pub(crate) withholds_commit: bool,
+    /// The member that the first of those entries removes.
+    pub(crate) leaving: Option<MemberId>,
     /// Entries up to this index were returned for applying.
     pub(crate) applying: LogIndex,
     /// Entries up to this index were reported as applied.
@@ -45,7 +45,7 @@ impl<S: Storage> RaftLog<S> {
             storage,
             committed: first - 1,
             commit_limit: LogIndex::MAX,
-            withholds_commit: false,
+            leaving: None,
             applying: first - 1,
             applied: first - 1,
             max_applying_size,
@@ -230,14 +230,6 @@ impl<S: Storage> RaftLog<S> {
 
     pub(crate) fn has_snapshot(&self) -> bool {
         self.unstable.snapshot.is_some()
-    }
-
-    /// The commit index as far as followers may learn it.
-    pub(crate) fn announced_commit(&self) -> LogIndex {
-        match self.withholds_commit {
-            true => self.committed.min(self.commit_limit),
-            false => self.committed,
-        }
     }
 
     /// The last index that may be applied. With `allow_unstable`, entries need not be durable on this member.

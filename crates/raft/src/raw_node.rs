@@ -289,10 +289,10 @@ impl<S: Storage> RawNode<S> {
         self.raft.limit_appends(ids, index);
     }
 
-    /// Keeps the commit of the entries after `index` from taking effect: they are not returned for applying. A
-    /// leader that `withholds` it does not announce them as committed either.
-    pub fn limit_commit(&mut self, index: LogIndex, withholds: bool) {
-        self.raft.limit_commit(index, withholds);
+    /// Keeps the commit of the entries after `index` from taking effect: they are not returned for applying. If the
+    /// first one removes another voter, which is `leaving`, a leader announces them only once a quorum without it has that entry.
+    pub fn limit_commit(&mut self, index: LogIndex, leaving: Option<MemberId>) {
+        self.raft.limit_commit(index, leaving);
     }
 
     /// The highest position that a quorum has reached, if each member has this one.

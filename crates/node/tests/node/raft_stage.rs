@@ -295,31 +295,46 @@ fn a_member_with_two_changes_in_its_log_applies_the_first_before_it_campaigns() 
 
 /// After a crash the member would have a committed entry under an older term, whose leader may still send another one.
 #[test]
-fn only_the_removal_of_a_voter_that_answers_is_announced_after_its_commit_is_stored() {
-    let told = |effects: &Effects<()>| {
-        let appends = effects.send.iter().filter(|it| it.commit == LogIndex(2));
-        Vec::from_iter(appends.map(|it| it.to.0))
-    };
-    for (removed, third, at_once, later) in [
-        (1, follower(0, 0), vec![2, 3], vec![]),
-        (3, follower(0, 0), vec![], vec![2, 3]),
-        (3, AWAY, vec![2, 3], vec![]),
-    ] {
-        let mut led = Led::new(3);
-        led.run(25, |_| vec![follower(0, 0), third]);
-        let mut stage = led.stage;
+fn only_a_removal_whose_quorum_needs_the_removed_voter_is_announced_after_the_commit_is_stored() {
+    let announces = |effects: &Effects<()>| effects.send.iter().any(|it| it.commit == LogIndex(2));
+    for (removed, acknowledger, is_withheld) in [(1, 2, false), (3, 2, false), (3, 3, true)] {
+        let mut stage = Led::new(3).stage;
         let removal = removal_of(MemberId(removed));
         settle(&mut stage, Input::ProposeConfChange(removal));
-        let mut stored =
-            fixtures::message(MessageType::MsgAppResp, MemberId(2), MemberId(1), Term(1));
+        let (kind, from) = (MessageType::MsgAppResp, MemberId(acknowledger));
+        let mut stored = fixtures::message(kind, from, MemberId(1), Term(1));
         stored.index = LogIndex(2);
         let effects = stage.step([Input::Peer(stored)]);
         assert!(effects.apply.is_empty());
-        assert_eq!(told(&effects), at_once);
+        assert_eq!(announces(&effects), !is_withheld);
+        // The silence of that voter changes nothing.
+        let during_sync = stage.step((0..15).map(|_| tick()));
+        assert_eq!(announces(&during_sync), !is_withheld);
         let effects = stage.step(effects.persist.into_iter().map(persisted));
         assert!(!effects.apply.is_empty());
-        assert_eq!(told(&effects), later);
+        assert_eq!(announces(&effects), is_withheld);
     }
+}
+
+#[test]
+fn a_removal_is_announced_once_a_quorum_without_the_removed_voter_has_it() {
+    let mut stage = Led::new(4).stage;
+    settle(
+        &mut stage,
+        Input::ProposeConfChange(removal_of(MemberId(4))),
+    );
+    let told = [4, 2, 3].map(|from| {
+        let mut stored = fixtures::message(
+            MessageType::MsgAppResp,
+            MemberId(from),
+            MemberId(1),
+            Term(1),
+        );
+        stored.index = LogIndex(2);
+        let sent = stage.step([Input::Peer(stored)]).send;
+        sent.iter().filter(|it| it.commit == LogIndex(2)).count()
+    });
+    assert_eq!(told, [0, 0, 3]);
 }
 
 #[test]

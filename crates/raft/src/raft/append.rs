@@ -34,11 +34,27 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    pub(crate) fn limit_commit(&mut self, index: LogIndex, withholds: bool) {
-        let before = self.log.announced_commit();
-        (self.log.commit_limit, self.log.withholds_commit) = (index, withholds);
-        if self.state == StateRole::Leader && self.log.announced_commit() > before {
+    pub(crate) fn limit_commit(&mut self, index: LogIndex, leaving: Option<MemberId>) {
+        let before = self.announced_commit();
+        (self.log.commit_limit, self.log.leaving) = (index, leaving);
+        if self.state == StateRole::Leader && self.announced_commit() > before {
             self.bcast_append();
+        }
+    }
+
+    /// The commit index as far as followers may learn it. A removal stays within the limit while its quorum needs the leaving voter.
+    pub(super) fn announced_commit(&self) -> LogIndex {
+        let Some(leaving) = self.log.leaving.filter(|id| *id != self.id) else {
+            return self.log.committed;
+        };
+        let without_it = self.trk.reached_by_quorum(|id| match id {
+            _ if id == self.id => Some(self.log.last_index()),
+            _ if id == leaving => None,
+            _ => self.trk.progress.get(&id).map(|pr| pr.matched),
+        });
+        match without_it > self.log.commit_limit {
+            true => self.log.committed,
+            false => self.log.committed.min(self.log.commit_limit),
         }
     }
 
@@ -61,6 +77,7 @@ impl<S: Storage> Raft<S> {
     /// Sends one append, or a snapshot if the log no longer contains the next entry. Returns whether anything was
     /// sent.
     pub(super) fn maybe_send_append(&mut self, to: MemberId, send_if_empty: bool) -> bool {
+        let commit = self.announced_commit();
         let Some(pr) = self.trk.progress.get_mut(&to) else {
             return false;
         };
@@ -89,7 +106,6 @@ impl<S: Storage> Raft<S> {
             return self.maybe_send_snapshot(to);
         };
         entries.truncate(entries.partition_point(|entry| entry.index <= limit));
-        let commit = self.log.announced_commit();
         pr.sent_entries(entries.len(), sizes::payload_size(&entries));
         pr.sent_commit(commit);
         let mut m = new_message(MessageType::MsgApp, to);
@@ -115,6 +131,7 @@ impl<S: Storage> Raft<S> {
                 "it acknowledges an entry that was never sent",
             ));
         }
+        let announced = self.announced_commit();
         let Some(pr) = self.trk.progress.get_mut(&from) else {
             return Ok(());
         };
@@ -138,10 +155,12 @@ impl<S: Storage> Raft<S> {
             ProgressState::Snapshot => {}
             ProgressState::Replicate => pr.inflights.free_up_to(m.index),
         }
-        let can_bump = pr.can_bump_commit(self.log.announced_commit());
         let matched = pr.matched;
+        let can_bump = pr.can_bump_commit(announced);
         if self.maybe_commit() {
             self.release_pending_reads();
+            self.bcast_append();
+        } else if self.announced_commit() > announced {
             self.bcast_append();
         } else if from != self.id && can_bump {
             self.send_append(from); // otherwise the member would learn the commit index only from the next heartbeat

@@ -52,7 +52,7 @@ impl<S: Storage> Raft<S> {
 
     pub(super) fn bcast_heartbeat(&mut self) {
         let context = self.read_only.heartbeat_context();
-        let committed = self.log.announced_commit();
+        let committed = self.announced_commit();
         let mut msgs = std::mem::take(&mut self.msgs);
         for (&id, pr) in &mut self.trk.progress {
             if id == self.id {

@@ -2,8 +2,8 @@
 //!
 //! A membership change waits for a commit index that covers it. A start takes the membership from the database, which may be
 //! older than the change. A member that had lost the commit index would wait for the vote of a member that has left.
-//! For the same reason, a leader does not announce the removal of a voter that answers it: that voter would leave. While it stays, the
-//! old quorum is as easy to reach as the new one. That holds for no other change, so those are announced at once, as by etcd.
+//! For the same reason, a leader does not announce a removal whose quorum needs the removed voter, which would leave. The wait costs
+//! nothing, because the other followers that have the entry are no quorum of the new membership. All other commits are announced at once.
 //!
 //! Every commit waits for the term in which this member has learned of it. A start takes all entries in the database for
 //! committed. Under an older term, the member would take a late append of that term for proof of a damaged log.
@@ -67,15 +67,7 @@ impl<R> RaftStage<R> {
             }
             _ => (LogIndex::MAX, None),
         };
-        let withholds = leaving.is_some_and(|id| self.is_answering_voter(id));
-        self.raw.limit_commit(limit, withholds);
-    }
-
-    /// For a leader: whether another voter has answered lately.
-    fn is_answering_voter(&self, id: MemberId) -> bool {
-        let mut voters = self.raw.progress().filter(|(_, it)| !it.is_learner);
-        let is_active = voters.any(|(of, it)| of == id && it.recent_active);
-        id != self.params.id && (is_active || self.is_heard(id))
+        self.raw.limit_commit(limit, leaving);
     }
 
     /// Describes a difference between the core's membership and the one that was applied at `index`. A database from another
