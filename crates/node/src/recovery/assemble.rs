@@ -8,7 +8,7 @@ use ferrite_proto::{LogIndex, MemberId};
 use ferrite_raft::{NO_LIMIT, RawNode, ReadOnlyOption};
 use parking_lot::Mutex;
 
-use super::{StartError, recover::Recovered};
+use super::{StartError, downgrade::needs_snapshot, recover::Recovered};
 use crate::config::Config;
 use crate::memory::Share;
 use crate::stage::apply::{ApplyStage, Params as ApplyParams};
@@ -65,6 +65,7 @@ pub fn assemble<R>(
         .disk
         .snap_dir(&config.snap_dir())
         .with_metrics(Arc::clone(&config.metrics));
+    let owes_snapshot = needs_snapshot(recovered.applier.cluster(), recovered.storage.log());
     let core = RawNode::new(
         raft_config(config, member_id, applied, seed),
         recovered.storage,
@@ -134,11 +135,8 @@ pub fn assemble<R>(
             warn_apply: config.warn_apply,
             snapshot_count: config.snapshot_count,
             last_snapshot: recovered.last_snapshot,
-            compaction: compaction::Settings {
-                batch_limit: config.maintenance.compaction_batch_limit,
-                pause: config.maintenance.compaction_pause,
-                commit_limit: config.batch_limit,
-            },
+            owes_snapshot,
+            compaction: compaction_settings(config),
         },
         pacer.clone(),
         now,
@@ -150,6 +148,14 @@ pub fn assemble<R>(
         commit,
         pacer,
     })
+}
+
+fn compaction_settings(config: &Config) -> compaction::Settings {
+    compaction::Settings {
+        batch_limit: config.maintenance.compaction_batch_limit,
+        pause: config.maintenance.compaction_pause,
+        commit_limit: config.batch_limit,
+    }
 }
 
 fn raft_config(

@@ -20,7 +20,7 @@ use ferrite_apply::{
 };
 use ferrite_failpoints::failpoint;
 use ferrite_injected_bugs::{injected_bug, invariant, rare_branch};
-use ferrite_membership::version_policy::{STORAGE_VERSION_SINCE, active_downgrade};
+use ferrite_membership::version_policy::STORAGE_VERSION_SINCE;
 use ferrite_membership::{Change, Cluster, Version};
 use ferrite_metrics::Operation;
 use ferrite_mvcc::schema::{self, Bucket};
@@ -142,6 +142,8 @@ pub struct Params {
     pub snapshot_count: u64,
     /// Index of the newest `.snap` file.
     pub last_snapshot: LogIndex,
+    /// Whether the first batch must be followed by a `.snap` file.
+    pub owes_snapshot: bool,
     /// The batches of compactions.
     pub compaction: compaction::Settings,
 }
@@ -225,8 +227,7 @@ impl ApplyStage {
             waiters: CommitWaiters::default(),
             scheduled_compaction_is_buffered: false,
             frozen_position: applier.progress(),
-            // A crash may have come between the commit of a downgrade and its snapshot.
-            force_snapshot: active_downgrade(applier.cluster()).is_some(),
+            force_snapshot: params.owes_snapshot,
             last_snapshot: params.last_snapshot,
             due_snapshots: Vec::new(),
             repair: RepairState::default(),
