@@ -107,10 +107,14 @@ pub fn updated_learner(
     let changes = (entries.iter())
         .filter(|it| it.index <= applied && it.entry_type == EntryType::EntryConfChange as i32)
         .filter_map(|entry| ConfChange::decode(entry.data.clone()).ok());
+    let mut updated = Vec::new();
     for change in changes {
+        let id = change.node_id;
         match ConfChangeType::try_from(change.change_type) {
-            Ok(ConfChangeType::ConfChangeAddLearnerNode) => learners.push(change.node_id),
-            Ok(ConfChangeType::ConfChangeAddNode) => voters.push(change.node_id),
+            Ok(ConfChangeType::ConfChangeAddLearnerNode) => learners.push(id),
+            Ok(ConfChangeType::ConfChangeUpdateNode) if learners.contains(&id) => updated.push(id),
+            // etcd 3.6 refuses to promote an updated learner.
+            Ok(ConfChangeType::ConfChangeAddNode) if !updated.contains(&id) => voters.push(id),
             _ => {}
         }
     }
@@ -209,4 +213,49 @@ pub fn replace(engine: &Engine, stored: &Cluster, cluster: &Cluster) -> Result<(
     backend
         .freeze()
         .map_or(Ok(()), |batch| engine.commit(&batch).map(drop))
+}
+
+#[cfg(test)]
+mod tests {
+    use ConfChangeType::{ConfChangeAddLearnerNode, ConfChangeAddNode, ConfChangeUpdateNode};
+    use ferrite_membership::Member;
+
+    use super::*;
+
+    #[test]
+    fn only_a_learner_whose_update_precedes_every_promotion_is_no_voter() {
+        let (add, update, promote) = (
+            ConfChangeAddLearnerNode,
+            ConfChangeUpdateNode,
+            ConfChangeAddNode,
+        );
+        let node_id = MemberId(7);
+        let voter = Member {
+            id: node_id,
+            ..Member::default()
+        };
+        let stored = Cluster::from_members(1, vec![voter]);
+        let entry = |kind: &ConfChangeType| {
+            let change = ConfChange {
+                change_type: *kind as i32,
+                node_id,
+                ..ConfChange::default()
+            };
+            Entry {
+                entry_type: EntryType::EntryConfChange as i32,
+                data: change.encode_to_vec().into(),
+                ..Entry::default()
+            }
+        };
+        for (changes, is_learner) in [
+            (vec![add, update], true),
+            (vec![add, update, promote], true),
+            (vec![add, promote, update], false),
+            (vec![promote, add], false),
+        ] {
+            let entries = Vec::from_iter(changes.iter().map(entry));
+            let found = updated_learner(&stored, &Default::default(), &entries, LogIndex::ZERO);
+            assert_eq!(found.is_some(), is_learner, "{changes:?}");
+        }
+    }
 }
