@@ -5,9 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use ferrite_apply::{ApplyError, Response};
+use ferrite_apply::Response;
 use ferrite_injected_bugs::injected_bug;
-use ferrite_lifecycle::succession::awaits_removal;
 use ferrite_lifecycle::updated_learners::may_be_mistaken;
 use ferrite_membership::{Cluster, ConfChangeContext, Member};
 use ferrite_proto::etcdserverpb as pb;
@@ -16,7 +15,6 @@ use ferrite_proto::{LogIndex, MemberId};
 
 use super::Node;
 use crate::error::Error;
-use crate::lifecycle::promotion;
 use crate::stage::raft::Input;
 use crate::state::{Event, ProposalResult, ReadWaiter};
 
@@ -73,7 +71,7 @@ impl Node {
     }
 
     /// A follower may have answered a change that this leader has not applied. The checks must see it, and raft would drop the next.
-    async fn catch_up_with_members(&self) -> Result<(), Error> {
+    pub(crate) async fn catch_up_with_members(&self) -> Result<(), Error> {
         self.catch_up_as_leader(self.status().committed()).await
     }
 
@@ -128,48 +126,6 @@ impl Node {
             .await
     }
 
-    /// Promotes a learner to a voter. Only the leader knows whether the learner has caught up.
-    ///
-    /// # Errors
-    /// [`Error::NotLeader`] if this member is not the leader; otherwise [`Error`].
-    pub async fn promote_member(&self, id: MemberId) -> Result<Vec<pb::Member>, Error> {
-        let outcome = self.promote_locally(id).await;
-        match &outcome {
-            Ok(_) => self.metrics().promote_successes.inc(),
-            Err(Error::NotLeader) => {}
-            Err(error) => {
-                let reason = error.to_string();
-                self.metrics().promote_failures.inc(&[&reason]);
-            }
-        }
-        outcome
-    }
-
-    async fn promote_locally(&self, id: MemberId) -> Result<Vec<pb::Member>, Error> {
-        if !self.status().is_leader() {
-            return Err(Error::NotLeader);
-        }
-        self.catch_up_with_members().await?;
-        let cluster = self.published().cluster();
-        let matched = self.status().matched();
-        let (member, leader) = (matched.get(&id), matched.get(&self.member_id()));
-        // The raft stage publishes a new member later than the apply stage: such a member has caught up with nothing.
-        if member.is_none() && leader.is_some() && cluster.member(id).is_none() {
-            return Err(ApplyError::Membership(ferrite_membership::Error::IdNotFound).into());
-        }
-        // As in etcd, this check also runs for a voter; the apply stage then refuses to promote it.
-        if !is_ready(member, leader) || awaits_removal(&cluster, id) {
-            return Err(Error::LearnerNotReady);
-        }
-        if self.config().strict_reconfig_check && !cluster.is_ready_to_promote() {
-            return Err(Error::NotEnoughStarted);
-        }
-        promotion::confirm(self, &cluster, id).await?;
-        let context = ConfChangeContext::for_promotion(id);
-        self.configure(ConfChangeType::ConfChangeAddNode, id, context)
-            .await
-    }
-
     /// Ends this member as removed, because another one has stated that.
     pub(crate) fn report_removal(&self) {
         let _stopping = self.0.links.events.send(Event::RemovedSelf);
@@ -189,7 +145,7 @@ impl Node {
         }
     }
 
-    async fn configure(
+    pub(crate) async fn configure(
         &self,
         kind: ConfChangeType,
         node_id: MemberId,

@@ -6,7 +6,7 @@ pub mod join;
 pub mod log_scrub;
 pub mod observation;
 pub mod orders;
-pub(crate) mod promotion;
+mod promotion;
 pub mod questions;
 pub mod rejoin;
 pub mod repair;
