@@ -290,7 +290,7 @@ impl<S: Storage> RawNode<S> {
     }
 
     /// Keeps the commit of the entries after `index` from taking effect: they are not returned for applying. If the
-    /// first one removes another voter, which is `leaving`, a leader announces them only once a quorum without it has that entry.
+    /// first one removes another voter, which is `leaving`, a leader neither announces them nor hands over.
     pub fn limit_commit(&mut self, index: LogIndex, leaving: Option<MemberId>) {
         self.raft.limit_commit(index, leaving);
     }

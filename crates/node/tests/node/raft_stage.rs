@@ -295,9 +295,9 @@ fn a_member_with_two_changes_in_its_log_applies_the_first_before_it_campaigns() 
 
 /// After a crash the member would have a committed entry under an older term, whose leader may still send another one.
 #[test]
-fn only_a_removal_whose_quorum_needs_the_removed_voter_is_announced_after_the_commit_is_stored() {
+fn only_the_removal_of_another_voter_is_announced_after_the_commit_is_stored() {
     let announces = |effects: &Effects<()>| effects.send.iter().any(|it| it.commit == LogIndex(2));
-    for (removed, acknowledger, is_withheld) in [(1, 2, false), (3, 2, false), (3, 3, true)] {
+    for (removed, acknowledger, is_withheld) in [(1, 2, false), (3, 2, true), (3, 3, true)] {
         let mut stage = Led::new(3).stage;
         let removal = removal_of(MemberId(removed));
         settle(&mut stage, Input::ProposeConfChange(removal));
@@ -317,24 +317,24 @@ fn only_a_removal_whose_quorum_needs_the_removed_voter_is_announced_after_the_co
 }
 
 #[test]
-fn a_removal_is_announced_once_a_quorum_without_the_removed_voter_has_it() {
-    let mut stage = Led::new(4).stage;
-    settle(
-        &mut stage,
-        Input::ProposeConfChange(removal_of(MemberId(4))),
-    );
-    let told = [4, 2, 3].map(|from| {
-        let mut stored = fixtures::message(
-            MessageType::MsgAppResp,
-            MemberId(from),
-            MemberId(1),
-            Term(1),
+fn a_leader_that_withholds_a_removal_does_not_hand_over() {
+    for (removed, hands_over) in [(1, true), (3, false)] {
+        let mut stage = Led::new(3).stage;
+        settle(
+            &mut stage,
+            Input::ProposeConfChange(removal_of(MemberId(removed))),
         );
+        let mut stored =
+            fixtures::message(MessageType::MsgAppResp, MemberId(2), MemberId(1), Term(1));
         stored.index = LogIndex(2);
-        let sent = stage.step([Input::Peer(stored)]).send;
-        sent.iter().filter(|it| it.commit == LogIndex(2)).count()
-    });
-    assert_eq!(told, [0, 0, 3]);
+        let sent = stage
+            .step([Input::Peer(stored), Input::TransferLeader(MemberId(2))])
+            .send;
+        let is_ordered = sent
+            .iter()
+            .any(|it| it.msg_type() == MessageType::MsgTimeoutNow);
+        assert_eq!(is_ordered, hands_over);
+    }
 }
 
 #[test]

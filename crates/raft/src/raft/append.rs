@@ -42,19 +42,12 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// The commit index as far as followers may learn it. A removal stays within the limit while its quorum needs the leaving voter.
+    /// The commit index as far as followers may learn it. The removal of another voter stays within the limit.
     pub(super) fn announced_commit(&self) -> LogIndex {
-        let Some(leaving) = self.log.leaving.filter(|id| *id != self.id) else {
-            return self.log.committed;
-        };
-        let without_it = self.trk.reached_by_quorum(|id| match id {
-            _ if id == self.id => Some(self.log.last_index()),
-            _ if id == leaving => None,
-            _ => self.trk.progress.get(&id).map(|pr| pr.matched),
-        });
-        match without_it > self.log.commit_limit {
-            true => self.log.committed,
-            false => self.log.committed.min(self.log.commit_limit),
+        let is_other_voter = |id| id != self.id && self.trk.config.voters.contains(id);
+        match self.log.leaving.is_some_and(is_other_voter) {
+            true => self.log.committed.min(self.log.commit_limit),
+            false => self.log.committed,
         }
     }
 
@@ -159,8 +152,6 @@ impl<S: Storage> Raft<S> {
         let can_bump = pr.can_bump_commit(announced);
         if self.maybe_commit() {
             self.release_pending_reads();
-            self.bcast_append();
-        } else if self.announced_commit() > announced {
             self.bcast_append();
         } else if from != self.id && can_bump {
             self.send_append(from); // otherwise the member would learn the commit index only from the next heartbeat

@@ -132,6 +132,9 @@ impl<S: Storage> Raft<S> {
     }
 
     pub(super) fn send_timeout_now(&mut self, to: MemberId) {
-        self.send(new_message(MessageType::MsgTimeoutNow, to));
+        // A former leader could not announce the commit that it withholds.
+        if self.announced_commit() == self.log.committed {
+            self.send(new_message(MessageType::MsgTimeoutNow, to));
+        }
     }
 }
