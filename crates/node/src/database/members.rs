@@ -4,7 +4,7 @@
 //! can be empty, lack promotions and new URLs, or hold the members from before a restore. Raft would count a wrong quorum with them.
 
 use ferrite_bolt::Error as BoltError;
-use ferrite_membership::{Cluster, Member, bucket, v2store};
+use ferrite_membership::{Cluster, bucket, v2store};
 use ferrite_mvcc::Backend;
 use ferrite_mvcc::schema::Bucket;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, Snapshot};
@@ -95,7 +95,8 @@ pub fn of_log(
 }
 
 /// A voter of the `stored` membership that raft counts as a learner, after the `record` and the `entries` up to the `applied` one.
-/// etcd 3.6 lists a learner as a voter after an update of its URLs.
+/// etcd 3.6 lists a learner as a voter after an update of its URLs. The log does not say which changes were refused, so each promotion
+/// counts: a start must not ask for the removal of a real voter.
 pub fn updated_learner(
     stored: &Cluster,
     record: &walpb::Snapshot,
@@ -107,19 +108,11 @@ pub fn updated_learner(
     let changes = (entries.iter())
         .filter(|it| it.index <= applied && it.entry_type == EntryType::EntryConfChange as i32)
         .filter_map(|entry| ConfChange::decode(entry.data.clone()).ok());
-    // The log also has the updates that were refused.
-    let took_effect = |change: &ConfChange| {
-        let asked = serde_json::from_slice::<Member>(&change.context).ok();
-        (asked.zip(stored.member(change.node_id))).is_some_and(|(a, b)| a.peer_urls == b.peer_urls)
-    };
-    let mut updated = Vec::new();
     for change in changes {
         let id = change.node_id;
         match ConfChangeType::try_from(change.change_type) {
             Ok(ConfChangeType::ConfChangeAddLearnerNode) => learners.push(id),
-            Ok(ConfChangeType::ConfChangeUpdateNode) if took_effect(&change) => updated.push(id),
-            // etcd 3.6 refuses to promote an updated learner.
-            Ok(ConfChangeType::ConfChangeAddNode) if !updated.contains(&id) => voters.push(id),
+            Ok(ConfChangeType::ConfChangeAddNode) => voters.push(id),
             _ => {}
         }
     }
@@ -223,23 +216,22 @@ pub fn replace(engine: &Engine, stored: &Cluster, cluster: &Cluster) -> Result<(
 #[cfg(test)]
 mod tests {
     use ConfChangeType::{ConfChangeAddLearnerNode, ConfChangeAddNode, ConfChangeUpdateNode};
+    use ferrite_membership::Member;
 
     use super::*;
 
     #[test]
-    fn only_a_learner_whose_update_precedes_every_promotion_is_no_voter() {
+    fn only_a_learner_that_nobody_has_promoted_is_no_voter() {
         let node_id = MemberId(7);
-        let at = |url: &str| Member {
+        let voter = Member {
             id: node_id,
-            peer_urls: vec![url.to_owned()],
             ..Member::default()
         };
-        let stored = Cluster::from_members(1, vec![at("http://new")]);
-        let entry = |(kind, url): (ConfChangeType, &str)| {
+        let stored = Cluster::from_members(1, vec![voter]);
+        let entry = |kind: &ConfChangeType| {
             let change = ConfChange {
-                change_type: kind as i32,
+                change_type: *kind as i32,
                 node_id,
-                context: at(url).to_json().into_bytes().into(),
                 ..ConfChange::default()
             };
             Entry {
@@ -248,16 +240,17 @@ mod tests {
                 ..Entry::default()
             }
         };
-        let (add, promote) = ((ConfChangeAddLearnerNode, ""), (ConfChangeAddNode, ""));
-        let [update, refused] = ["http://new", "http://taken"].map(|it| (ConfChangeUpdateNode, it));
+        let (add, update, promote) = (
+            ConfChangeAddLearnerNode,
+            ConfChangeUpdateNode,
+            ConfChangeAddNode,
+        );
         for (changes, is_learner) in [
             (vec![add, update], true),
-            (vec![add, update, promote], true),
-            (vec![add, refused, promote], false),
-            (vec![add, promote, update], false),
+            (vec![add, update, promote], false),
             (vec![promote, add], false),
         ] {
-            let entries = Vec::from_iter(changes.iter().copied().map(entry));
+            let entries = Vec::from_iter(changes.iter().map(entry));
             let found = updated_learner(&stored, &Default::default(), &entries, LogIndex::ZERO);
             assert_eq!(found.is_some(), is_learner, "{changes:?}");
         }
