@@ -318,8 +318,9 @@ fn only_the_removal_of_another_voter_is_announced_after_the_commit_is_stored() {
 
 #[test]
 fn a_leader_that_withholds_a_removal_does_not_hand_over() {
-    for (removed, hands_over) in [(1, true), (3, false)] {
-        let mut stage = Led::new(3).stage;
+    // Among four voters, one acknowledgement does not commit.
+    for (voters, removed, hands_over) in [(3, 1, true), (3, 3, false), (4, 3, false)] {
+        let mut stage = Led::new(voters).stage;
         settle(
             &mut stage,
             Input::ProposeConfChange(removal_of(MemberId(removed))),

@@ -42,10 +42,14 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// The commit index as far as followers may learn it. The removal of another voter stays within the limit.
+    /// Whether the first entry beyond the limit of the commit index removes another voter.
+    pub(super) fn withholds_removal(&self) -> bool {
+        (self.log.leaving).is_some_and(|id| id != self.id && self.trk.config.voters.contains(id))
+    }
+
+    /// The commit index as far as followers may learn it.
     pub(super) fn announced_commit(&self) -> LogIndex {
-        let is_other_voter = |id| id != self.id && self.trk.config.voters.contains(id);
-        match self.log.leaving.is_some_and(is_other_voter) {
+        match self.withholds_removal() {
             true => self.log.committed.min(self.log.commit_limit),
             false => self.log.committed,
         }

@@ -132,8 +132,8 @@ impl<S: Storage> Raft<S> {
     }
 
     pub(super) fn send_timeout_now(&mut self, to: MemberId) {
-        // A former leader could not announce the commit that it withholds.
-        if self.announced_commit() == self.log.committed {
+        // A former leader could not announce that commit, which may come before the successor's request for votes.
+        if !self.withholds_removal() {
             self.send(new_message(MessageType::MsgTimeoutNow, to));
         }
     }
