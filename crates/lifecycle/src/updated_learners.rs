@@ -20,7 +20,7 @@ pub enum Objection {
         "member {0:x} lists the learner as a voter, because its URLs were updated; remove the learner and add it again"
     )]
     ListsVoter(MemberId),
-    /// It is not known whether this member would.
+    /// This member has not shown that it would apply the promotion.
     #[error(
         "member {0:x} may run etcd 3.6 or older, and does not confirm the learner; start or remove that member"
     )]

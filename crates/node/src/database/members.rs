@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_learner_that_nobody_has_promoted_is_no_voter() {
+    fn a_listed_voter_is_a_learner_only_without_a_promotion_in_the_log() {
         let node_id = MemberId(7);
         let voter = Member {
             id: node_id,

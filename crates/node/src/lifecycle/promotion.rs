@@ -57,7 +57,7 @@ impl Node {
     }
 }
 
-/// Returns the error with which etcd refuses in the same case, and logs the cause.
+/// Asks the other members whether they list the learner as one. After an objection, logs it and returns etcd's nearest error.
 async fn confirm(node: &Node, cluster: &Cluster, id: MemberId) -> Result<(), Error> {
     let own = node.member_id();
     let urls = Vec::from_iter(updated_learners::confirmers(cluster, own).flat_map(real_urls));

@@ -59,7 +59,7 @@ pub const TRANSFER_AFTER_TIMEOUTS: usize = 3;
 pub const TRANSFER_BURST: usize = 3;
 /// Election timeouts between further transfers to one member, so that a crash loop costs one election a minute.
 pub const TRANSFER_INTERVAL_TIMEOUTS: usize = 60;
-/// Election timeouts for which an entry may wait for the links of a leader by priority. An election may take two more, and the
+/// Election timeouts for which an entry may wait for the links of a preferred leader. An election may take two more, and the
 /// repeated write must still end within the request timeout of seven.
 pub const PROBATION_WAIT_TIMEOUTS: usize = 2;
 /// How often the wait for the next trial doubles after such a leader has given up. It then lasts about an hour.

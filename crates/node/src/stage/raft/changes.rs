@@ -3,7 +3,7 @@
 //! A membership change waits for a commit index that covers it. A start takes the membership from the database, which may be
 //! older than the change. A member that had lost the commit index would wait for the vote of a member that has left.
 //! For the same reason, a leader announces the removal of another voter only then: that voter leaves as soon as any member knows. Until
-//! then nobody has an answer, and the old quorum counts. All other commits are announced at once.
+//! then no client has an answer, and the old quorum counts. The leader announces all other commits at once.
 //!
 //! Every commit waits for the term in which this member has learned of it. A start takes all entries in the database for
 //! committed. Under an older term, the member would take a late append of that term for proof of a damaged log.

@@ -78,7 +78,7 @@ pub(super) struct Priorities {
     committed: [LogIndex; 2],
     /// The tick until which this member states the priority 0, because it has given the leadership up.
     yields_until: usize,
-    /// The same after a failed trial or probation. Until then it also campaigns late.
+    /// The tick until which this member states the priority 0 and campaigns late, because it has failed a trial or a probation.
     demoted_until: usize,
     /// By member: the tick at which its earlier transfers are forgotten.
     debts: BTreeMap<MemberId, usize>,

@@ -174,7 +174,7 @@ async fn a_preferred_member_with_a_slow_link_to_another_follower_does_not_ask_fo
     );
 }
 
-/// The preferred member passes its trial while nobody writes. Then its links become too slow.
+/// The preferred member passes its trial while no client writes. Then its links become too slow.
 async fn gives_the_leadership_up(burst: u64) {
     let mut ports = Ports::default();
     let builder = Cluster::builder().members(3);
