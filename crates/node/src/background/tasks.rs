@@ -5,9 +5,9 @@ use std::time::Duration;
 use ferrite_failpoints::failpoint;
 use ferrite_lifecycle::Wait;
 use ferrite_peer::go_duration;
-use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
+use ferrite_proto::{LogIndex, MemberId};
 
 use super::versions;
 use crate::presence::Topic;
@@ -76,9 +76,13 @@ pub async fn advance_first_election(node: &Node) {
     let ticks = node.config().election_ticks;
     let begin = tokio::time::Instant::now();
     while begin.elapsed() < ADVANCE_TIMEOUT && node.status().leader() == MemberId::NONE {
+        let committed = node.status().committed();
+        let is_current =
+            committed > LogIndex::ZERO && node.published().position().index >= committed;
         let (why, forward) = match node.published().cluster().members.len() {
-            // A new member learns of the other bootstrap members when it applies its first entries.
+            // A new member learns of the other bootstrap members one by one, when it applies its first entries.
             0 => (None, 0),
+            1 if !is_current => (None, 0),
             // No other member can lead: pass the longest randomized election timeout, and campaign at once.
             1 => (
                 Some("started as single-node; fast-forwarding election ticks"),
