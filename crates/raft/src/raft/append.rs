@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 
@@ -117,7 +118,27 @@ impl<S: Storage> Raft<S> {
             term: self.term,
             index: self.trk.committed(),
         };
-        self.log.maybe_commit(at)
+        let is_withheld = |raft: &Self| raft.announced_commit() < raft.log.committed;
+        let was_withheld = is_withheld(self);
+        let has_changed = self.log.maybe_commit(at);
+        if is_withheld(self) && !was_withheld && !injected_bug!("former-leader-keeps-removal") {
+            self.announce_after_write(self.log.commit_limit + 1);
+        }
+        has_changed
+    }
+
+    /// Announces the commit of an entry after the next write, even if this member does not lead by then. To the receivers these
+    /// are late messages.
+    fn announce_after_write(&mut self, index: LogIndex) {
+        let Ok(log_term) = self.log.term(index) else {
+            return;
+        };
+        self.for_each_peer(|raft, id| {
+            let mut m = new_message(MessageType::MsgApp, id);
+            (m.from, m.term) = (raft.id, raft.term);
+            (m.index, m.log_term, m.commit) = (index, log_term, index);
+            raft.msgs_after_append.push(m);
+        });
     }
 
     pub(super) fn handle_append_response(&mut self, m: &Message) -> Result<(), Error> {

@@ -132,7 +132,7 @@ impl<S: Storage> Raft<S> {
     }
 
     pub(super) fn send_timeout_now(&mut self, to: MemberId) {
-        // A former leader could not announce that commit, which may come before the successor's request for votes.
+        // A member of etcd ignores the late announcement of that commit once it has a higher term.
         if !self.withholds_removal() {
             self.send(new_message(MessageType::MsgTimeoutNow, to));
         }

@@ -320,6 +320,14 @@ impl<S: Storage> Raft<S> {
     /// Handles a message with a lower term.
     fn answer_lower_term(&mut self, kind: MessageType, m: &Message) -> Result<(), Error> {
         use MessageType::*;
+        // A commit holds in every later term. A former leader may be the only member that knows of a removal.
+        if kind == MsgApp
+            && m.entries.is_empty()
+            && self.log.term(m.index) == Ok(m.log_term)
+            && !injected_bug!("late-commit-is-ignored")
+        {
+            self.log.commit_to(m.commit.min(m.index))?;
+        }
         match kind {
             // The message may only be late. But if this member raised its term while partitioned, leases and pre-vote
             // keep it from raising the others' terms: without this response it could never rejoin.

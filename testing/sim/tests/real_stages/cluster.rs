@@ -67,6 +67,18 @@ impl State {
         self.held.insert(at, queue);
     }
 
+    /// Ends the process of a member. What it has sent may still arrive.
+    fn kill(&mut self, at: usize) {
+        self.clear(|(stage, of)| usize::from(of) == at && !matches!(stage, Stage::Link(_)));
+        self.members[at].waiting = 0;
+    }
+
+    /// Ends a member for good.
+    pub fn end(&mut self, at: usize) {
+        self.kill(at);
+        self.members[at].is_stopped = true;
+    }
+
     /// Empties these queues, and ends their delays.
     pub fn clear(&mut self, is_chosen: impl Fn(Queue) -> bool) {
         self.queued.retain(|(queue, _)| !is_chosen(*queue));
@@ -164,7 +176,7 @@ impl Cluster {
         self.machines.summary(state.members[at].machine).applied
     }
 
-    fn knows_as_removed(&self, state: &State, at: usize, other: usize) -> bool {
+    pub fn knows_as_removed(&self, state: &State, at: usize, other: usize) -> bool {
         let summary = self.machines.summary(state.members[at].machine);
         summary.removed.contains(&self.id(other))
     }
@@ -192,8 +204,7 @@ impl Cluster {
 
     /// A power failure, and the next start. What the member has sent may still arrive.
     pub fn restart(&mut self, state: &mut State, at: usize) -> Result<(), String> {
-        state.clear(|(stage, of)| usize::from(of) == at && !matches!(stage, Stage::Link(_)));
-        state.members[at].waiting = 0;
+        state.kill(at);
         let restart = self.tables.items.insert(Item::Restart);
         self.run_machine(state, at, restart)?;
         self.begin_run(state, at)

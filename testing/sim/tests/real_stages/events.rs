@@ -32,6 +32,8 @@ pub enum Event {
     AddVoter(usize),
     Promote(usize),
     Remove(usize),
+    /// A member that has applied the removal of the one at this position ends for good, and so does the removed one.
+    EndWith(usize),
 }
 
 const TICK: Item = Item::Raft(Input::Tick);
@@ -44,6 +46,7 @@ impl Cluster {
             // The last of two members learns of the commit only from the leader that leaves.
             Event::Crash => !(self.is_leaving(state, at) && core.is_leader()),
             Event::Write | Event::Read => true,
+            Event::EndWith(removed) => self.knows_as_removed(state, at, removed),
             Event::Transfer | Event::Wait => !core.is_leader(),
             _ => core.is_leader(),
         };
@@ -60,6 +63,11 @@ impl Cluster {
     ) -> Result<(), String> {
         let input = match event {
             Event::Crash => return self.restart(state, at),
+            Event::EndWith(removed) => {
+                state.end(at);
+                state.end(removed);
+                return Ok(());
+            }
             Event::Timeout => {
                 self.silence_leader(state, at);
                 Item::Timeout

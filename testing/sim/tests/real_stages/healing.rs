@@ -49,6 +49,7 @@ impl Cluster {
                 false => true,
             };
             core.is_leader()
+                && !state.members[leader].is_stopped
                 && core.config().voters.contains(core.id())
                 && core.last_index() >= self.record(state).applied()
                 && (0..self.size()).all(is_current)

@@ -86,6 +86,14 @@ const TWO_REMOVALS: Model = Model {
     may_delay: ELECTIONS.may_delay,
     ..ANY
 };
+/// No message is lost here: if the last messages of a leader are, the old quorum counts in etcd too.
+const SHRINKING_AND_FAILING: Model = Model {
+    name: "four members become three, and one of them fails",
+    voters: 4,
+    events: &[Remove(3), Timeout, Timeout, EndWith(3)],
+    may_delay: |stage| stage == Stage::Log,
+    ..ANY
+};
 const GROWING: Model = Model {
     name: "one member becomes two",
     voters: 1,
@@ -168,9 +176,16 @@ fn reads_are_current_beside_elections_and_transfers() {
 
 #[test]
 fn changes_of_the_membership_leave_one_quorum() {
-    [SHRINKING, TWO_REMOVALS, GROWING, PROMOTING, REPLACING]
-        .iter()
-        .for_each(holds);
+    [
+        SHRINKING,
+        TWO_REMOVALS,
+        SHRINKING_AND_FAILING,
+        GROWING,
+        PROMOTING,
+        REPLACING,
+    ]
+    .iter()
+    .for_each(holds);
 }
 
 #[test]
@@ -197,6 +212,16 @@ fn the_checker_finds_each_injected_bug() {
         (
             "apply-change-before-commit-is-stored",
             SHRINKING,
+            "does not become whole",
+        ),
+        (
+            "former-leader-keeps-removal",
+            SHRINKING_AND_FAILING,
+            "does not become whole",
+        ),
+        (
+            "late-commit-is-ignored",
+            SHRINKING_AND_FAILING,
             "does not become whole",
         ),
         ("old-log-survives-snapshot", DEPOSED, "a stage panics"),
