@@ -737,9 +737,10 @@ impl Applier {
         effects.push(Effect::Membership(done));
         Ok(Applied {
             request_id,
-            outcome: Ok(Response::Members(
-                self.cluster.members.values().map(Into::into).collect(),
-            )),
+            outcome: Ok(Response::Members {
+                index: entry.index,
+                members: self.cluster.members.values().map(Into::into).collect(),
+            }),
             effects,
             changes: Changes::default(),
             operation: None,

@@ -36,8 +36,13 @@ pub enum Response {
         /// The result of the request.
         answer: AuthResponse,
     },
-    /// Response to a membership change: the members after it.
-    Members(Vec<pb::Member>),
+    /// Response to a membership change.
+    Members {
+        /// The index of its entry.
+        index: ferrite_proto::LogIndex,
+        /// The members after it.
+        members: Vec<pb::Member>,
+    },
     /// Response to a request that changes the cluster's attributes.
     Empty,
 }

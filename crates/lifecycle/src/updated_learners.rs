@@ -1,66 +1,69 @@
 //! Keeps a learner whose peer URLs were updated from splitting the membership.
 //!
-//! etcd before 3.7 lists such a learner as a voter, while its raft still counts a learner. It then refuses to apply the promotion, and
-//! counts a smaller quorum than the other members for good. Among members of that version the leader refuses too, so nothing splits.
+//! etcd before 3.7 takes a member's role from each update, and its own updates state no role. It then lists a learner as a voter, while
+//! its raft still counts a learner. It refuses to apply the promotion, and counts a smaller quorum than the other members for good.
+//!
+//! An update that states the role restores it. So a leader appends such an update directly before a promotion. Newer members ignore
+//! the stated role.
 
 use ferrite_membership::{Cluster, Member, Version};
 use ferrite_proto::MemberId;
-
-use crate::answer::{Answer, Answers};
-use crate::succession::{real_urls, same_urls};
+use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
 
 /// The first version whose members keep a learner a learner when they update its URLs.
 const KEEPS_LEARNERS_SINCE: Version = Version::new(3, 7, 0);
 
-/// Why a learner must not be promoted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Objection {
-    /// This member would refuse the promotion.
-    #[error(
-        "member {0:x} lists the learner as a voter, because its URLs were updated; remove the learner and add it again"
-    )]
-    ListsVoter(MemberId),
-    /// This member has not shown that it would apply the promotion.
-    #[error(
-        "member {0:x} may run etcd 3.6 or older, and does not confirm the learner; start or remove that member"
-    )]
-    Unconfirmed(MemberId),
-}
-
 /// Whether a member of this cluster may take an updated learner for a voter.
 pub fn may_be_mistaken(cluster: &Cluster) -> bool {
-    cluster.version.is_some_and(|it| it < KEEPS_LEARNERS_SINCE)
+    cluster.version.is_none_or(|it| it < KEEPS_LEARNERS_SINCE)
 }
 
-/// The members that must confirm a learner before its promotion.
-pub fn confirmers(cluster: &Cluster, own: MemberId) -> impl Iterator<Item = &Member> {
-    let is_asked = move |it: &&Member| it.id != own && !it.name.is_empty() && !it.is_witness();
-    (cluster.members.values()).filter(move |it| may_be_mistaken(cluster) && is_asked(it))
-}
-
-/// Checks the `answers` at the real URLs of the [`confirmers`].
-///
-/// # Errors
-/// [`Objection`].
-pub fn check_promotion(
-    cluster: &Cluster,
-    own: MemberId,
-    learner: &Member,
-    answers: &Answers,
-) -> Result<(), Objection> {
-    for member in confirmers(cluster, own) {
-        let mut heard = (real_urls(member).into_iter()).filter_map(|url| answers.get(&url));
-        match heard.find(|it| !matches!(it, Answer::Silent(_))) {
-            // Only Ferrite gives these answers.
-            Some(Answer::Starting(_)) => {}
-            Some(Answer::Running(running)) if running.role().is_some() => {}
-            Some(Answer::Running(running)) => match running.cluster.member(learner.id) {
-                Some(listed) if !listed.is_learner => return Err(Objection::ListsVoter(member.id)),
-                Some(listed) if same_urls(&listed.peer_urls, &learner.peer_urls) => {}
-                _ => return Err(Objection::Unconfirmed(member.id)),
-            },
-            _ => return Err(Objection::Unconfirmed(member.id)),
-        }
+/// The change that gives a member these peer URLs, and leaves its role as it is in `cluster`.
+pub fn update(cluster: &Cluster, id: MemberId, peer_urls: Vec<String>) -> ConfChange {
+    let member = Member {
+        id,
+        peer_urls,
+        is_learner: may_be_mistaken(cluster) && cluster.member(id).is_some_and(|it| it.is_learner),
+        ..Member::default()
+    };
+    ConfChange {
+        id: 0,
+        change_type: ConfChangeType::ConfChangeUpdateNode as i32,
+        node_id: id,
+        context: member.to_json().into(),
     }
-    Ok(())
+}
+
+/// The change that must be the last one before the promotion of a learner, if it needs one.
+pub fn before_promotion(cluster: &Cluster, id: MemberId) -> Option<ConfChange> {
+    let learner = cluster.member(id).filter(|it| it.is_learner)?;
+    may_be_mistaken(cluster).then(|| update(cluster, id, learner.peer_urls.clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_promotion_restores_the_role_only_where_an_older_member_may_have_lost_it() {
+        let member = |id, is_learner| Member {
+            id: MemberId(id),
+            peer_urls: vec![format!("http://m{id}:2380")],
+            is_learner,
+            ..Member::default()
+        };
+        let mut cluster = Cluster::from_members(1, vec![member(1, false), member(2, true)]);
+        for version in [None, Some(Version::new(3, 6, 0))] {
+            cluster.version = version;
+            let change = before_promotion(&cluster, MemberId(2)).expect("an update");
+            assert_eq!(
+                Member::from_json(&change.context).ok(),
+                Some(member(2, true))
+            );
+            assert_eq!(before_promotion(&cluster, MemberId(1)), None);
+            assert_eq!(before_promotion(&cluster, MemberId(3)), None);
+        }
+        cluster.version = Some(KEEPS_LEARNERS_SINCE);
+        assert_eq!(before_promotion(&cluster, MemberId(2)), None);
+    }
 }

@@ -766,7 +766,7 @@ fn check_response(
         Response::LeaseGrant(grant) => (revision(grant.header.as_ref())?, 0),
         Response::LeaseRevoke(revoke, _) => (revision(revoke.header.as_ref())?, 0),
         Response::Auth { revision, .. } => (*revision, 0),
-        Response::Members(_)
+        Response::Members { .. }
         | Response::Alarm(_)
         | Response::Empty
         | Response::LeaseCheckpoint(_) => (outcome.revision, outcome.count),

@@ -7,7 +7,7 @@ use ferrite_bolt::Error as BoltError;
 use ferrite_membership::{Cluster, bucket, v2store};
 use ferrite_mvcc::Backend;
 use ferrite_mvcc::schema::Bucket;
-use ferrite_proto::raftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, Snapshot};
+use ferrite_proto::raftpb::{ConfChange, ConfState, Entry, EntryType, Snapshot};
 use ferrite_proto::{LogIndex, MemberId, walpb};
 use prost::Message;
 
@@ -92,32 +92,6 @@ pub fn of_log(
         }
     }
     Ok(corrected(stored, cluster))
-}
-
-/// A voter of the `stored` membership that raft counts as a learner, after the `record` and the `entries` up to the `applied` one.
-/// etcd 3.6 lists a learner as a voter after an update of its URLs. The log does not say which changes were refused, so each promotion
-/// counts: a start must not ask for the removal of a real voter.
-pub fn updated_learner(
-    stored: &Cluster,
-    record: &walpb::Snapshot,
-    entries: &[Entry],
-    applied: LogIndex,
-) -> Option<MemberId> {
-    let state = record.conf_state.clone().unwrap_or_default();
-    let (mut voters, mut learners) = (state.voters, state.learners);
-    let changes = (entries.iter())
-        .filter(|it| it.index <= applied && it.entry_type == EntryType::EntryConfChange as i32)
-        .filter_map(|entry| ConfChange::decode(entry.data.clone()).ok());
-    for change in changes {
-        let id = change.node_id;
-        match ConfChangeType::try_from(change.change_type) {
-            Ok(ConfChangeType::ConfChangeAddLearnerNode) => learners.push(id),
-            Ok(ConfChangeType::ConfChangeAddNode) => voters.push(id),
-            _ => {}
-        }
-    }
-    // No voter is ever demoted, so its addition as a learner came earlier or was refused.
-    (stored.voters().map(|it| it.id)).find(|id| learners.contains(id) && !voters.contains(id))
 }
 
 /// Warns of each voter that neither the `record` nor the `entries` after it name. etcd 3.6 keeps the outdated members of a database,
@@ -215,44 +189,26 @@ pub fn replace(engine: &Engine, stored: &Cluster, cluster: &Cluster) -> Result<(
 
 #[cfg(test)]
 mod tests {
-    use ConfChangeType::{ConfChangeAddLearnerNode, ConfChangeAddNode, ConfChangeUpdateNode};
     use ferrite_membership::Member;
 
     use super::*;
 
     #[test]
-    fn a_listed_voter_is_a_learner_only_without_a_promotion_in_the_log() {
-        let node_id = MemberId(7);
-        let voter = Member {
-            id: node_id,
+    fn the_roles_in_a_snapshot_are_those_of_raft() {
+        let member = |(id, is_learner)| Member {
+            id: MemberId(id),
+            is_learner,
             ..Member::default()
         };
-        let stored = Cluster::from_members(1, vec![voter]);
-        let entry = |kind: &ConfChangeType| {
-            let change = ConfChange {
-                change_type: *kind as i32,
-                node_id,
-                ..ConfChange::default()
-            };
-            Entry {
-                entry_type: EntryType::EntryConfChange as i32,
-                data: change.encode_to_vec().into(),
-                ..Entry::default()
-            }
+        let cluster = |roles: [_; 3]| Cluster::from_members(1, roles.map(member));
+        let state = ConfState {
+            voters: vec![MemberId(1), MemberId(2)],
+            learners: vec![MemberId(3)],
+            ..ConfState::default()
         };
-        let (add, update, promote) = (
-            ConfChangeAddLearnerNode,
-            ConfChangeUpdateNode,
-            ConfChangeAddNode,
-        );
-        for (changes, is_learner) in [
-            (vec![add, update], true),
-            (vec![add, update, promote], false),
-            (vec![promote, add], false),
-        ] {
-            let entries = Vec::from_iter(changes.iter().map(entry));
-            let found = updated_learner(&stored, &Default::default(), &entries, LogIndex::ZERO);
-            assert_eq!(found.is_some(), is_learner, "{changes:?}");
-        }
+        let stored = cluster([(1, false), (2, true), (3, false)]);
+        let expected = cluster([(1, false), (2, false), (3, true)]);
+        assert_eq!(with_roles(&stored, Some(&state)), expected);
+        assert_eq!(with_roles(&stored, None), stored);
     }
 }

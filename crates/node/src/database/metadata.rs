@@ -8,7 +8,6 @@ use ferrite_membership::version_policy::{STORAGE_VERSION_SINCE, ServerTooOld, Un
 use ferrite_membership::{Cluster, Version, bucket};
 use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_mvcc::{Backend, FileView, ReadError};
-use ferrite_proto::raftpb::Entry;
 use ferrite_proto::{LogIndex, MemberId, Term, walpb};
 
 use super::engine::Engine;
@@ -47,6 +46,8 @@ pub struct DatabaseMetadata {
     /// The applied position.
     pub progress: AppliedPosition,
     cluster: Cluster,
+    /// The learners in raft's configuration after the last change that was not refused.
+    raft_learners: Vec<MemberId>,
     storage_version: Option<Version>,
 }
 
@@ -102,7 +103,9 @@ impl DatabaseMetadata {
                     })?,
             ),
         };
+        let conf_state = view.get(Bucket::Meta, schema::CONF_STATE.as_bytes())?;
         Ok(DatabaseMetadata {
+            raft_learners: conf_state.map_or(Vec::new(), |json| learners_in(&json)),
             storage_version,
             progress: AppliedPosition {
                 index: LogIndex(number(schema::CONSISTENT_INDEX)?),
@@ -157,13 +160,12 @@ impl DatabaseMetadata {
         (self.cluster.learners().map(|it| it.id)).find(|id| voters.contains(id))
     }
 
-    /// A voter in this file that is a learner by the `record` and the `entries` after it.
-    pub(crate) fn updated_learner(
-        &self,
-        record: &walpb::Snapshot,
-        entries: &[Entry],
-    ) -> Option<MemberId> {
-        super::members::updated_learner(&self.cluster, record, entries, self.progress.index)
+    /// A voter in this file that raft counts as a learner. etcd 3.6 lists a learner as a voter after an update of its URLs.
+    /// The configuration in a received or restored file can be older than that of its snapshot `record`.
+    pub(crate) fn updated_learner(&self, record: &walpb::Snapshot) -> Option<MemberId> {
+        let has_voted = |id| (record.conf_state.iter()).any(|state| state.voters.contains(&id));
+        (self.cluster.voters().map(|it| it.id))
+            .find(|id| self.raft_learners.contains(id) && !has_voted(*id))
     }
 
     /// The cluster version.
@@ -175,6 +177,13 @@ impl DatabaseMetadata {
     pub fn cluster(self, id: u64) -> Cluster {
         Cluster { id, ..self.cluster }
     }
+}
+
+/// The learners in the JSON of raft's configuration. No start needs that value, so a malformed one names none.
+fn learners_in(json: &[u8]) -> Vec<MemberId> {
+    let state: serde_json::Value = serde_json::from_slice(json).unwrap_or_default();
+    let ids = state["learners"].as_array().into_iter().flatten();
+    ids.filter_map(|id| id.as_u64().map(MemberId)).collect()
 }
 
 /// Stores the `term` of the applied index in a database that has another one or none: etcd 3.4 never writes it. A raft snapshot takes its term from the file.

@@ -1,17 +1,18 @@
-//! The promotion of a learner on request. Older members are asked whether they would apply it, and [`updated_learners`] decides.
+//! The promotion of a learner on request.
 
-use ferrite_apply::ApplyError;
-use ferrite_lifecycle::succession::{awaits_removal, real_urls};
-use ferrite_lifecycle::updated_learners::{self, Objection};
-use ferrite_membership::{Cluster, ConfChangeContext};
+use ferrite_apply::{AppliedPosition, ApplyError, Response};
+use ferrite_lifecycle::rejoin::Change;
+use ferrite_lifecycle::succession::awaits_removal;
+use ferrite_lifecycle::updated_learners;
 use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb as pb;
-use ferrite_proto::raftpb::ConfChangeType;
+use ferrite_proto::raftpb::ConfChange;
 
-use super::questions;
+use crate::Node;
 use crate::error::Error;
-use crate::handle::membership::is_ready;
-use crate::{Node, hex};
+use crate::handle::membership::{is_ready, members_of};
+use crate::stage::raft::Input;
+use crate::state::ProposalResult;
 
 impl Node {
     /// Promotes a learner to a voter. Only the leader knows whether the learner has caught up.
@@ -36,7 +37,7 @@ impl Node {
             return Err(Error::NotLeader);
         }
         self.catch_up_with_members().await?;
-        let cluster = self.published().cluster();
+        let (seen, cluster) = (self.published().position(), self.published().cluster());
         let matched = self.status().matched();
         let (member, leader) = (matched.get(&id), matched.get(&self.member_id()));
         // The raft stage publishes a new member later than the apply stage: such a member has caught up with nothing.
@@ -50,28 +51,32 @@ impl Node {
         if self.config().strict_reconfig_check && !cluster.is_ready_to_promote() {
             return Err(Error::NotEnoughStarted);
         }
-        confirm(self, &cluster, id).await?;
-        let context = ConfChangeContext::for_promotion(id);
-        self.configure(ConfChangeType::ConfChangeAddNode, id, context)
-            .await
-    }
-}
-
-/// Asks the other members whether they list the learner as one. After an objection, logs it and returns etcd's nearest error.
-async fn confirm(node: &Node, cluster: &Cluster, id: MemberId) -> Result<(), Error> {
-    let own = node.member_id();
-    let urls = Vec::from_iter(updated_learners::confirmers(cluster, own).flat_map(real_urls));
-    let Some(learner) = (cluster.member(id)).filter(|it| it.is_learner && !urls.is_empty()) else {
-        return Ok(());
-    };
-    let answers = questions::ask(node.config(), &urls).await;
-    updated_learners::check_promotion(cluster, own, learner, &answers).map_err(|objection| {
-        tracing::warn!("member-id" = %hex(id), error = %objection, "failed to promote a member");
-        match objection {
-            Objection::ListsVoter(_) => {
-                ApplyError::Membership(ferrite_membership::Error::MemberNotLearner).into()
+        let promotion = Change::Promote(id).encode();
+        let Some(update) = updated_learners::before_promotion(&cluster, id) else {
+            return members_of(self.propose_conf_change(promotion).await);
+        };
+        match self.change_directly_after(seen, update).await? {
+            Response::Members { index, .. } => {
+                let seen = AppliedPosition { index, ..seen };
+                members_of(self.change_directly_after(seen, promotion).await)
             }
-            Objection::Unconfirmed(_) => Error::LearnerNotReady,
+            _ => Err(Error::Dropped),
         }
-    })
+    }
+
+    /// Makes a change unless the log has another one after `seen`. Then the client gets the error on which it repeats a promotion.
+    async fn change_directly_after(
+        &self,
+        seen: AppliedPosition,
+        change: ConfChange,
+    ) -> ProposalResult {
+        let input = |id| Input::ProposeConfChangeAt {
+            seen,
+            change: ConfChange { id, ..change },
+        };
+        match self.change_membership(input).await {
+            Err(Error::Dropped) => Err(Error::LearnerNotReady),
+            outcome => outcome,
+        }
+    }
 }

@@ -340,7 +340,7 @@ fn knows_history(disk: &Disk, config: &Config) -> Result<bool, StartError> {
 /// configuration, and Ferrite by the database. A correction would be no safer: if another program has run here, it has counted by the
 /// database too.
 fn check_roles(
-    (disk, config): (&Disk, &Config),
+    config: &Config,
     engine: &Engine,
     facts: &DatabaseMetadata,
     record: &walpb::Snapshot,
@@ -352,9 +352,7 @@ fn check_roles(
     if let Some(id) = facts.outdated_learner(record) {
         return Err(StartError::OutdatedLearner(id));
     }
-    // The start reports a log that cannot be read.
-    let log = Wal::read_on(&**disk.fs(), &config.wal_dir(), record).ok();
-    match log.and_then(|log| facts.updated_learner(record, &log.entries)) {
+    match facts.updated_learner(record) {
         Some(id) if !config.force_new_cluster => Err(StartError::UpdatedLearner(id)),
         _ => Ok(()),
     }
@@ -544,7 +542,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         facts = read_metadata(config, &engine)?;
     }
     facts.check_versions()?;
-    check_roles((disk, config), &engine, &facts, &record)?;
+    check_roles(config, &engine, &facts, &record)?;
     engine = defragment_at_start(disk, config, engine)?;
     let options = disk.wal_options(config, ZEROING_PAUSE);
     let (mut wal, mut recovered) = with_wal_repair(disk, &wal_dir, || {

@@ -69,7 +69,7 @@ fn size(response: &Response) -> Option<usize> {
         Response::LeaseCheckpoint(answer) => answer.encoded_len(),
         Response::Alarm(answer) => answer.encoded_len(),
         Response::Auth { revision, answer } => auth_size(*revision, answer),
-        Response::Members(_) | Response::Empty => return None,
+        Response::Members { .. } | Response::Empty => return None,
     })
 }
 

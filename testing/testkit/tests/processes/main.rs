@@ -40,3 +40,13 @@ async fn http_get(endpoint: &str, path: &str) -> String {
     let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
     body.to_owned()
 }
+
+/// Waits until a member states a cluster version that begins with `version`.
+async fn await_cluster_version(member: &ferrite_testkit::Member, version: &str) {
+    let raised = format!(r#""etcdcluster":"{version}"#);
+    ferrite_testkit::wait_until("the cluster version", async || {
+        let versions = http_get(member.endpoint(), "/version").await;
+        versions.contains(&raised)
+    })
+    .await;
+}

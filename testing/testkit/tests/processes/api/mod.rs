@@ -6,5 +6,6 @@ pub mod errors;
 mod json_gateway;
 mod known_bugs;
 mod leases;
+mod repeated_locks;
 mod slow_apply;
 mod watch_guarantees;

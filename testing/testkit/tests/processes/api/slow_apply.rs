@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ferrite_conditions::Link;
+use ferrite_proto::authpb::permission::Type;
 use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, calls, eventually, pb, requests, wait_until};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -10,14 +11,17 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use crate::durability::failpoints;
-use crate::security::auth::{CHEAP, add_user, change_password, switch_on, token, with_token};
-use crate::{STABLE_ELECTION_MS, beside_others, get, put};
+use crate::security::auth::{
+    CHEAP, add_role, add_user, change_password, grant_role, permit, revoke_role, switch_on, token,
+    with_token,
+};
+use crate::{STABLE_ELECTION_MS, await_cluster_version, beside_others, get, put};
 
 const TTL: i64 = 600;
 const FOR_EVER: &str = r#"sleep("600s")"#;
 
 /// Returns three members, the leader and a follower.
-async fn three_members() -> (Cluster, usize, usize) {
+pub(super) async fn three_members() -> (Cluster, usize, usize) {
     let builder = Cluster::builder().members(3).partitionable();
     let builder = builder.election_ms(STABLE_ELECTION_MS).extra_args(&[CHEAP]);
     let cluster = builder.variable("GOFAIL_HTTP", "127.0.0.1:0").start().await;
@@ -26,7 +30,7 @@ async fn three_members() -> (Cluster, usize, usize) {
 }
 
 /// Sets what a member does before each entry.
-async fn before_entries(cluster: &Cluster, member: usize, terms: &str) {
+pub(super) async fn before_entries(cluster: &Cluster, member: usize, terms: &str) {
     let address = failpoints::address(cluster.member(member)).await;
     failpoints::set(&address, "beforeApplyOneEntryNormal", terms);
 }
@@ -205,6 +209,42 @@ async fn a_token_ends_with_its_password_in_the_middle_of_a_batch() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs failpoints"]
+async fn an_outdated_token_revokes_no_lease_through_a_follower_that_still_accepts_it() {
+    let _turn = beside_others().await;
+    let (cluster, leader, follower) = three_members().await;
+    // Below version 3.6, a revocation states no auth revision.
+    await_cluster_version(cluster.member(follower), "3.7").await;
+    let anonymous = cluster.client(leader);
+    let (root, _) = root_and_user(&anonymous).await;
+    let root = with_token(&cluster, leader, &root);
+    add_role(&root, "writer").await.expect("a role");
+    permit(&root, "writer", Type::Write, "k", "")
+        .await
+        .expect("a permission");
+    for role in ["writer", "root"] {
+        grant_role(&root, "u", role).await.expect("a role");
+    }
+    let old = token(&anonymous, "u", "pw").await.expect("a token");
+    let stale = with_token(&cluster, follower, &old);
+    calls::grant(&stale, 1, TTL).await;
+    attach(&stale, "k", 1).await;
+
+    // The follower still takes the user for an administrator.
+    before_entries(&cluster, follower, r#"1*sleep("2s")"#).await;
+    revoke_role(&root, "u", "root").await.expect("a role fewer");
+    change_password(&root, "u", "new")
+        .await
+        .expect("a new password");
+    let revoked = stale
+        .lease()
+        .lease_revoke(pb::LeaseRevokeRequest { id: 1 })
+        .await;
+    revoked.expect_err("a refusal");
+    assert!(get(&root, "k").await.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
 async fn the_status_follows_each_entry_of_a_batch() {
     let _turn = beside_others().await;
     let (cluster, leader, follower) = three_members().await;
@@ -284,7 +324,7 @@ async fn progress_is_not_behind_the_events_that_a_watcher_has_read_from_history(
 }
 
 /// Enables authentication. Returns the tokens of root and of a user without rights.
-async fn root_and_user(anonymous: &Client) -> (String, String) {
+pub(super) async fn root_and_user(anonymous: &Client) -> (String, String) {
     add_user(anonymous, "u", "pw").await.expect("a user");
     switch_on(anonymous).await;
     let root = token(anonymous, "root", "rootpw").await.expect("a token");

@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 use crate::durability::failpoints;
-use crate::{beside_others, put};
+use crate::{await_cluster_version, beside_others, put};
 use ServerKind::{Etcd34, Etcd35, Etcd36, Ferrite};
 
 const HOLD: &str = "--hold-cluster-version=3.5";
@@ -147,15 +147,6 @@ async fn a_voter_that_etcd_3_6_lists_as_a_learner_is_not_counted_as_a_learner() 
         promotion_survives_etcd_3_6("3.5"),
         promotion_survives_etcd_3_6("3.6")
     );
-}
-
-async fn await_cluster_version(member: &Member, version: &str) {
-    let raised = format!(r#""etcdcluster":"{version}"#);
-    wait_until("the cluster version", async || {
-        let versions = crate::http_get(member.endpoint(), "/version").await;
-        versions.contains(&raised)
-    })
-    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -362,19 +353,36 @@ async fn a_member_that_etcd_3_5_has_promoted_after_restoring_a_newer_backup_vote
 #[ignore = "needs ETCD_36_DIR"]
 async fn a_learner_that_etcd_3_6_lists_as_a_voter_must_be_removed_before_a_takeover() {
     let _turn = beside_others().await;
-    let cluster = Cluster::builder().kinds(&[Etcd36]).start().await;
-    let (member, client) = (cluster.member(0), cluster.client(0));
+    let cluster = Cluster::builder().kinds(&[Etcd36; 2]).build();
+    let (member, learner) = (cluster.member(0), cluster.member(1));
+    member.start_as_with(Etcd36, &[&cluster.initial_cluster(&[0])]);
+    member.ready(WAIT_TIMEOUT).await;
     await_cluster_version(member, "3.6").await;
-    let id = calls::add_member(&client, requests::add_learner("http://127.0.0.1:1")).await;
-    // etcd drops a change that comes before raft has heard that the last one is applied.
-    put(&client, "k", "v").await;
-    let peer_urls = vec!["http://127.0.0.1:2".to_owned()];
+    let client = cluster.client(0);
+    let id = calls::add_member(&client, requests::add_learner(learner.peer_url())).await;
+    learner.start_as_with(Etcd36, &["--initial-cluster-state=existing"]);
+    learner.ready(WAIT_TIMEOUT).await;
+    let peer_urls = vec![learner.peer_url().to_owned()];
     let update = pb::MemberUpdateRequest { id, peer_urls };
     client
         .cluster()
         .member_update(update)
         .await
         .expect("an update");
+    // etcd drops a change that comes before raft has heard that the last one is applied.
+    put(&client, "k", "v").await;
+    // The log does not tell this refused promotion from one that took effect.
+    wait_until("etcd refuses the promotion", async || {
+        let request = pb::MemberPromoteRequest { id };
+        let refusal = client
+            .cluster()
+            .member_promote(request)
+            .await
+            .expect_err("a voter");
+        !refusal.message().contains("in sync")
+    })
+    .await;
+    learner.terminate().await;
     member.terminate().await;
     member.start_as_with(Ferrite, &[]);
     member.await_log("the log knows it as a learner").await;

@@ -2,17 +2,14 @@
 
 use std::time::Duration;
 
-use ferrite_proto::v3lockpb::LockRequest;
 use ferrite_testkit::calls::client_with_timeout;
 use ferrite_testkit::{
-    Builder, Client, Cluster, Ports, WAIT_TIMEOUT, calls, pb, put_until_accepted, requests,
-    wait_until,
+    Builder, Cluster, Ports, WAIT_TIMEOUT, calls, pb, put_until_accepted, requests, wait_until,
 };
 
 use crate::durability::failpoints;
-use crate::limits::fairness::patient;
 use crate::maintenance::slow_disks::save_snapshot;
-use crate::{STABLE_ELECTION_MS, beside_others, get, put};
+use crate::{STABLE_ELECTION_MS, beside_others, put};
 
 pub(super) fn with_failpoints(members: usize) -> Builder {
     (Cluster::builder().members(members)).variable("GOFAIL_HTTP", "127.0.0.1:0")
@@ -207,40 +204,4 @@ async fn a_leader_whose_disk_hangs_at_the_commit_of_a_change_is_replaced() {
         requests::add_learner(url),
     )
     .await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs failpoints"]
-async fn a_lock_call_that_timed_out_at_a_lagging_member_does_not_release_the_lock_of_its_repetition()
- {
-    let _turn = beside_others().await;
-    let cluster = with_failpoints(3).election_ms(STABLE_ELECTION_MS);
-    let cluster = cluster.start().await;
-    let leader = cluster.leader().await;
-    let (client, lagging) = (patient(&cluster, leader), cluster.member((leader + 1) % 3));
-    let lock = async |client: &Client, lease| {
-        let name = "lock".into();
-        client.lock().lock(LockRequest { name, lease }).await
-    };
-    for lease in [1, 2] {
-        calls::grant(&client, lease, 600).await;
-    }
-    lock(&client, 1).await.expect("the lock");
-    // The read waits until the member has applied that.
-    get(&cluster.client(lagging.index()), "lock").await;
-    let failpoints = failpoints::address(lagging).await;
-    failpoints::set(&failpoints, "beforeApplyOneEntryNormal", r#"1*sleep("6s")"#);
-    let hasty = client_with_timeout(lagging.endpoint(), Duration::from_secs(2));
-    assert!(lock(&hasty, 2).await.is_err());
-
-    let index = async || calls::status(&client).await.raft_applied_index;
-    let before = index().await;
-    calls::revoke(&client, 1).await;
-    lock(&client, 2).await.expect("the lock");
-    // The revocation, the repetition and the cleanup are one entry each.
-    wait_until("the first call has cleaned up", async || {
-        index().await >= before + 3
-    })
-    .await;
-    assert!(get(&client, "lock/2").await.is_some());
 }
