@@ -51,6 +51,11 @@ pub enum Error {
     /// The learner has not caught up with the leader.
     #[error("can only promote a learner member which is in sync with leader")]
     LearnerNotReady,
+    /// The update of a learner would make older members take it for a voter.
+    #[error(
+        "a learner cannot be updated while the cluster version is below 3.7; remove it and add it again"
+    )]
+    LearnerUpdate,
     /// No leader is known.
     #[error("no leader")]
     NoLeader,

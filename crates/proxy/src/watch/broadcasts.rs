@@ -221,8 +221,9 @@ impl Broadcasts {
         let mut table = self.table.lock();
         let all = table.ranges.entry(range.clone()).or_default();
         let fitting = all.iter_mut().filter(|one| match receiver.next {
-            // A watcher without a start revision can join any running watch.
-            0 => one.started || one.next == 0,
+            // A watcher without a start revision can join any running watch, unless that waits for a future revision.
+            0 if one.started => one.next - 1 <= one.header.revision.max(header.revision),
+            0 => one.next == 0,
             next => one.next != 0 && one.next <= next,
         });
         if let Some(one) = fitting.max_by_key(|one| one.next) {
@@ -553,6 +554,23 @@ mod tests {
         broadcasts.deliver(&range(), 0, &events(&[14]), 15);
         broadcasts.deliver(&range(), 0, &events(&[15]), 16);
         assert_eq!(next.heard(), ["created@13", "15"]);
+    }
+
+    #[test]
+    fn a_watcher_of_the_current_revision_does_not_wait_for_the_future_revision_of_another() {
+        let (broadcasts, runtime) = table();
+        let (mut early, mut current) = (Client::new(), Client::new());
+        assert!(add(&broadcasts, &runtime, early.receiver(0, 12), 9));
+        broadcasts.deliver(&range(), 0, &created(9), 12);
+        assert!(add(&broadcasts, &runtime, current.receiver(0, 0), 9));
+        broadcasts.deliver(&range(), 1, &created(9), 10);
+        for revision in [10, 11, 12] {
+            // From revision 11 on, the two watches are one.
+            let number = u64::from(revision < 12);
+            broadcasts.deliver(&range(), number, &events(&[revision]), revision + 1);
+        }
+        assert_eq!(current.heard(), ["created@9", "10", "11", "12"]);
+        assert_eq!(early.heard(), ["created@9", "12"]);
     }
 
     #[test]

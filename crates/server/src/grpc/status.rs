@@ -280,7 +280,7 @@ pub fn status(error: &Error) -> Status {
         | Error::NoLeader
         | Error::AppliedIndexTimeout
         | Error::Stopped => Code::Unavailable,
-        Error::NotLeader | Error::BadTransferee | Error::LearnerNotReady => {
+        Error::NotLeader | Error::BadTransferee | Error::LearnerNotReady | Error::LearnerUpdate => {
             Code::FailedPrecondition
         }
     };
