@@ -350,7 +350,7 @@ impl ApplyStage {
                 self.install(&snapshot, now, effects);
                 Ok(())
             }
-            Input::Installed(view) => self.installed(view, now, effects),
+            Input::Installed(view) => self.installed(view, clock, effects),
             Input::Committed(_) => {
                 self.committed(now, effects);
                 Ok(())
@@ -751,7 +751,7 @@ impl ApplyStage {
     fn installed<R>(
         &mut self,
         view: Arc<DatabaseView>,
-        now: Instant,
+        clock: &impl Fn() -> Instant,
         effects: &mut Effects<R>,
     ) -> Result<(), String> {
         let BlockedOn::Install { progress, since } = self.waiting else {
@@ -781,6 +781,8 @@ impl ApplyStage {
         let installed = self.applier.install(view, cluster, progress, publish);
         installed.map_err(|error| error.to_string())?;
         tracing::info!("applySnapshot: opened snapshot backend");
+        // Loading the index takes long, and a lease that was renewed meanwhile must not get an earlier deadline.
+        let now = clock();
         self.end_repair(now, effects);
         self.waiting = BlockedOn::Nothing;
         self.committing = false;
