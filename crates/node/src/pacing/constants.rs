@@ -59,10 +59,7 @@ pub const TRANSFER_AFTER_TIMEOUTS: usize = 3;
 pub const TRANSFER_BURST: usize = 3;
 /// Election timeouts between further transfers to one member, so that a crash loop costs one election a minute.
 pub const TRANSFER_INTERVAL_TIMEOUTS: usize = 60;
-/// Election timeouts for which an entry may wait for the links of a preferred leader. An election may take two more, and the
-/// repeated write must still end within the request timeout of seven.
-pub const PROBATION_WAIT_TIMEOUTS: usize = 2;
-/// How often the wait for the next trial doubles after such a leader has given up. It then lasts about an hour.
+/// How often the wait for the next trial doubles after a preferred leader has given up. It then lasts about an hour.
 pub const PROBATION_DOUBLINGS_MAX: u32 = 6;
 /// Most padding of one read with which a member tries its link before it asks for the leadership. Ten a second try 10 MB/s.
 pub const PROBE_BYTES_MAX: usize = 1 << 20;

@@ -114,7 +114,7 @@ fn log_priority_event(event: &PriorityEvent) {
         PriorityEvent::GaveUp { to } => tracing::warn!(
             target: "raft",
             successor = format!("{to:x}"),
-            "this member leads because of its priority, and gives the leadership up: its entries reach no quorum in time"
+            "this member has a high priority, and gives the leadership up: its entries reach no quorum within the request timeout"
         ),
     }
 }

@@ -1,13 +1,12 @@
-//! A member that leads because of its priority gives the leadership up when its links, and nothing else, delay its commits.
+//! A member that leads because of its priority gives the leadership up when its writes time out.
 
 use ferrite_fixtures as fixtures;
 use ferrite_node::stage::raft::{Input, PriorityEvent};
 use ferrite_proto::raftpb::MessageType;
 use ferrite_proto::{MemberId, Term};
-use ferrite_witness::Report;
 
-use crate::raft_stage::{Stage, message, propose, settle, stage_with_priority};
-use Follower::{Away, Current, Late, SlowDisk};
+use crate::raft_stage::{HOLD_TICKS, Stage, message, propose, settle, stage_with_priority};
+use Follower::{Away, Current, Late};
 
 const LAST_LEADER: MemberId = MemberId(2);
 const THIRD: MemberId = MemberId(3);
@@ -19,8 +18,6 @@ enum Follower {
     Current,
     /// It answers heartbeats, and stores nothing.
     Late,
-    /// The same, and it reports writes of a second.
-    SlowDisk,
     Away,
 }
 
@@ -43,12 +40,7 @@ fn answer(stage: &mut Stage, from: MemberId, follower: Follower) {
     if follower == Away {
         return;
     }
-    let mut response = fixtures::message(MessageType::MsgHeartbeatResp, from, MemberId(1), TERM);
-    let report = Report {
-        write_ticks: if follower == SlowDisk { 10 } else { 0 },
-        candidates: Some(0),
-    };
-    report.write(&mut response);
+    let response = fixtures::message(MessageType::MsgHeartbeatResp, from, MemberId(1), TERM);
     settle(stage, Input::Peer(response));
     if follower == Current {
         let mut stored = fixtures::message(MessageType::MsgAppResp, from, MemberId(1), TERM);
@@ -76,18 +68,20 @@ fn run(stage: &mut Stage, ticks: u64, followers: [Follower; 2]) -> Option<Member
 }
 
 #[test]
-fn a_preferred_leader_gives_up_when_only_its_links_have_delayed_a_commit_for_two_seconds() {
+fn a_preferred_leader_gives_up_when_an_entry_has_waited_for_the_request_timeout() {
     for (priority, followers, expected) in [
         (2, [Late, Late], Some(LAST_LEADER)),
         (1, [Late, Late], None),
         (2, [Current, Late], None),
-        (2, [Late, SlowDisk], None),
-        (2, [Late, Away], None),
+        (2, [Late, Away], Some(LAST_LEADER)),
     ] {
         let mut stage = successor(priority);
-        assert_eq!(run(&mut stage, 600, [Current; 2]), None);
-        assert_eq!(run(&mut stage, 19, followers), None);
-        assert_eq!(run(&mut stage, 100, followers), expected);
+        // Slow writes do not add up.
+        for _ in 0..3 {
+            assert_eq!(run(&mut stage, 10, [Current; 2]), None);
+            assert_eq!(run(&mut stage, HOLD_TICKS as u64 - 1, followers), None);
+        }
+        assert_eq!(run(&mut stage, 1, followers), expected);
     }
 }
 
@@ -95,7 +89,7 @@ fn a_preferred_leader_gives_up_when_only_its_links_have_delayed_a_commit_for_two
 fn a_leader_that_has_given_up_leaves_the_others_two_seconds_for_their_election() {
     let mut stage = successor(2);
     assert_eq!(run(&mut stage, 10, [Current; 2]), None);
-    assert!(run(&mut stage, 30, [Late; 2]).is_some());
+    assert!(run(&mut stage, 100, [Late; 2]).is_some());
     let campaigns = |_: &u64| {
         let sent = settle(&mut stage, Input::Tick).send;
         sent.iter()

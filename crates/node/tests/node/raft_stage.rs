@@ -13,6 +13,9 @@ use ferrite_raft::{Config, MemStorage, RawNode};
 use ferrite_witness::{Report, Reporter};
 use prost::Message as _;
 
+/// The request timeout.
+pub const HOLD_TICKS: usize = 70;
+
 pub(crate) type Stage = RaftStage<()>;
 
 fn stage(voters: Vec<MemberId>) -> Stage {
@@ -39,7 +42,7 @@ pub(crate) fn stage_with_priority(voters: Vec<MemberId>, priority: u64) -> Stage
         id: MemberId(1),
         election_ticks: 10,
         read_retry_ticks: 5,
-        hold_ticks: 70,
+        hold_ticks: HOLD_TICKS,
         catchup_entries: 100,
         log_bytes_max: 1 << 20,
         pre_vote: true,

@@ -10,7 +10,7 @@ use ferrite_injected_bugs::rare_branch;
 use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_raft::StateRole;
-use ferrite_witness::{PATIENCE_TIMEOUTS, Report, Reporter, stall_ticks};
+use ferrite_witness::{PATIENCE_TIMEOUTS, Report, Reporter};
 
 use super::{Effects, PersistJob, RaftStage};
 
@@ -116,12 +116,6 @@ impl<R> RaftStage<R> {
     /// For a leader: the report of a follower that it hears.
     fn report_of(&self, id: MemberId) -> Option<Report> {
         (self.disks.reports.get(&id).map(|it| it.0)).filter(|_| self.is_heard(id))
-    }
-
-    /// For a leader: whether a follower has reported writes that alone explain why it is not current.
-    pub(super) fn has_slow_disk(&self, id: MemberId) -> bool {
-        (self.report_of(id))
-            .is_some_and(|it| it.write_ticks >= stall_ticks(self.params.election_ticks) - 1)
     }
 
     /// The write ticks of the slowest member in the quickest quorum. `of_unheard` gives those of a voter that can take part although
