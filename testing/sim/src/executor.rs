@@ -180,6 +180,12 @@ impl World {
             _ => None,
         });
         let stopped: Vec<MemberId> = stopped.collect();
+        // A former leader may tell this member of a commit.
+        let told = inputs.iter().filter_map(|input| match input {
+            Input::Peer(it) if it.msg_type() == MessageType::MsgApp => Some(it.commit),
+            _ => None,
+        });
+        let told = told.max().unwrap_or_default();
         let waiting = &running.waiting;
         let effects = (running.stages.raft).step_for_clients(inputs, |id| waiting.contains(&id));
         let seen = running.stages.raft.leadership();
@@ -193,7 +199,7 @@ impl World {
         let counted = before.is_leader
             && seen.is_leader
             && before.term == seen.term
-            && before.committed < seen.committed;
+            && before.committed.max(told) < seen.committed;
         // A leader commits only entries of its own term by counting acknowledgements. Earlier entries are committed
         // together with them.
         if counted
