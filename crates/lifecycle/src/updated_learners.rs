@@ -4,7 +4,7 @@
 //! its raft still counts a learner. It refuses to apply the promotion, and counts a smaller quorum than the other members for good.
 //!
 //! An update that states the role restores it. So a leader appends such an update directly before a promotion. Newer members ignore
-//! the stated role.
+//! the stated role. No other update may state one: it could follow a promotion, and make older members list a voter as a learner.
 
 use ferrite_membership::{Cluster, Member, Version};
 use ferrite_proto::MemberId;
@@ -15,29 +15,25 @@ const KEEPS_LEARNERS_SINCE: Version = Version::new(3, 7, 0);
 
 /// Whether a member of this cluster may take an updated learner for a voter.
 pub fn may_be_mistaken(cluster: &Cluster) -> bool {
-    cluster.version.is_none_or(|it| it < KEEPS_LEARNERS_SINCE)
+    cluster.version.is_some_and(|it| it < KEEPS_LEARNERS_SINCE)
 }
 
-/// The change that gives a member these peer URLs, and leaves its role as it is in `cluster`.
-pub fn update(cluster: &Cluster, id: MemberId, peer_urls: Vec<String>) -> ConfChange {
+/// The change that must be the last one before the promotion of a learner, if it needs one. No other change may come between
+/// `cluster` and it.
+pub fn before_promotion(cluster: &Cluster, id: MemberId) -> Option<ConfChange> {
+    let learner = (cluster.member(id)).filter(|it| it.is_learner && may_be_mistaken(cluster))?;
     let member = Member {
         id,
-        peer_urls,
-        is_learner: may_be_mistaken(cluster) && cluster.member(id).is_some_and(|it| it.is_learner),
+        peer_urls: learner.peer_urls.clone(),
+        is_learner: true,
         ..Member::default()
     };
-    ConfChange {
+    Some(ConfChange {
         id: 0,
         change_type: ConfChangeType::ConfChangeUpdateNode as i32,
         node_id: id,
         context: member.to_json().into(),
-    }
-}
-
-/// The change that must be the last one before the promotion of a learner, if it needs one.
-pub fn before_promotion(cluster: &Cluster, id: MemberId) -> Option<ConfChange> {
-    let learner = cluster.member(id).filter(|it| it.is_learner)?;
-    may_be_mistaken(cluster).then(|| update(cluster, id, learner.peer_urls.clone()))
+    })
 }
 
 #[cfg(test)]
@@ -53,8 +49,8 @@ mod tests {
             ..Member::default()
         };
         let mut cluster = Cluster::from_members(1, vec![member(1, false), member(2, true)]);
-        for version in [None, Some(Version::new(3, 6, 0))] {
-            cluster.version = version;
+        for minor in [5, 6] {
+            cluster.version = Some(Version::new(3, minor, 0));
             let change = before_promotion(&cluster, MemberId(2)).expect("an update");
             assert_eq!(
                 Member::from_json(&change.context).ok(),

@@ -8,6 +8,7 @@ use ferrite_membership::version_policy::{STORAGE_VERSION_SINCE, ServerTooOld, Un
 use ferrite_membership::{Cluster, Version, bucket};
 use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_mvcc::{Backend, FileView, ReadError};
+use ferrite_proto::raftpb::ConfState;
 use ferrite_proto::{LogIndex, MemberId, Term, walpb};
 
 use super::engine::Engine;
@@ -46,8 +47,8 @@ pub struct DatabaseMetadata {
     /// The applied position.
     pub progress: AppliedPosition,
     cluster: Cluster,
-    /// The learners in raft's configuration after the last change that was not refused.
-    raft_learners: Vec<MemberId>,
+    /// Raft's configuration after a change that was not refused. It can be older than a snapshot that the member has received.
+    conf_state: ConfState,
     storage_version: Option<Version>,
 }
 
@@ -105,7 +106,7 @@ impl DatabaseMetadata {
         };
         let conf_state = view.get(Bucket::Meta, schema::CONF_STATE.as_bytes())?;
         Ok(DatabaseMetadata {
-            raft_learners: conf_state.map_or(Vec::new(), |json| learners_in(&json)),
+            conf_state: conf_state.map(|json| roles_in(&json)).unwrap_or_default(),
             storage_version,
             progress: AppliedPosition {
                 index: LogIndex(number(schema::CONSISTENT_INDEX)?),
@@ -154,18 +155,26 @@ impl DatabaseMetadata {
         !self.cluster.members.is_empty() && version >= Some(STORAGE_VERSION_SINCE)
     }
 
-    /// A learner in this file that is a voter in an earlier or equally old snapshot `record`. No voter is ever demoted.
+    /// Whether raft counts a member as a learner, by the configurations in this file and in its snapshot `record`. Either may be
+    /// the newer one, and no voter is ever demoted.
+    fn is_learner_in_raft(&self, record: &walpb::Snapshot, id: MemberId) -> Option<bool> {
+        let states = || record.conf_state.iter().chain([&self.conf_state]);
+        match states().any(|state| state.voters.contains(&id)) {
+            true => Some(false),
+            false => states().any(|it| it.learners.contains(&id)).then_some(true),
+        }
+    }
+
+    /// A learner in this file that raft counts as a voter.
     pub(crate) fn outdated_learner(&self, record: &walpb::Snapshot) -> Option<MemberId> {
-        let voters = &record.conf_state.as_ref()?.voters;
-        (self.cluster.learners().map(|it| it.id)).find(|id| voters.contains(id))
+        (self.cluster.learners().map(|it| it.id))
+            .find(|id| self.is_learner_in_raft(record, *id) == Some(false))
     }
 
     /// A voter in this file that raft counts as a learner. etcd 3.6 lists a learner as a voter after an update of its URLs.
-    /// The configuration in a received or restored file can be older than that of its snapshot `record`.
     pub(crate) fn updated_learner(&self, record: &walpb::Snapshot) -> Option<MemberId> {
-        let has_voted = |id| (record.conf_state.iter()).any(|state| state.voters.contains(&id));
         (self.cluster.voters().map(|it| it.id))
-            .find(|id| self.raft_learners.contains(id) && !has_voted(*id))
+            .find(|id| self.is_learner_in_raft(record, *id) == Some(true))
     }
 
     /// The cluster version.
@@ -179,11 +188,18 @@ impl DatabaseMetadata {
     }
 }
 
-/// The learners in the JSON of raft's configuration. No start needs that value, so a malformed one names none.
-fn learners_in(json: &[u8]) -> Vec<MemberId> {
+/// Reads the voters and learners from the JSON of raft's configuration. No start needs that value, so a malformed one names none.
+fn roles_in(json: &[u8]) -> ConfState {
     let state: serde_json::Value = serde_json::from_slice(json).unwrap_or_default();
-    let ids = state["learners"].as_array().into_iter().flatten();
-    ids.filter_map(|id| id.as_u64().map(MemberId)).collect()
+    let ids = |role: &str| {
+        let listed = state[role].as_array().into_iter().flatten();
+        listed.filter_map(|id| id.as_u64().map(MemberId)).collect()
+    };
+    ConfState {
+        voters: ids("voters"),
+        learners: ids("learners"),
+        ..ConfState::default()
+    }
 }
 
 /// Stores the `term` of the applied index in a database that has another one or none: etcd 3.4 never writes it. A raft snapshot takes its term from the file.
@@ -201,4 +217,40 @@ pub(crate) fn store_term(engine: &Engine, term: Term) -> Result<(), ferrite_bolt
     backend
         .freeze()
         .map_or(Ok(()), |batch| engine.commit(&batch).map(drop))
+}
+
+#[cfg(test)]
+mod tests {
+    use ferrite_membership::Member;
+
+    use super::*;
+
+    #[test]
+    fn a_listed_voter_is_a_learner_if_one_configuration_says_so_and_the_other_has_no_promotion() {
+        let voter = Member {
+            id: MemberId(7),
+            ..Member::default()
+        };
+        let (absent, learner, promoted) = ("", r#"{"learners":[7]}"#, r#"{"voters":[7]}"#);
+        for (in_file, in_record, is_learner) in [
+            (learner, absent, true),
+            (absent, learner, true),
+            (promoted, learner, false),
+            (learner, promoted, false),
+            (absent, absent, false),
+        ] {
+            let metadata = DatabaseMetadata {
+                progress: AppliedPosition::default(),
+                cluster: Cluster::from_members(1, [voter.clone()]),
+                conf_state: roles_in(in_file.as_bytes()),
+                storage_version: None,
+            };
+            let record = walpb::Snapshot {
+                conf_state: Some(roles_in(in_record.as_bytes())),
+                ..walpb::Snapshot::default()
+            };
+            let found = metadata.updated_learner(&record);
+            assert_eq!(found.is_some(), is_learner, "{in_file}, {in_record}");
+        }
+    }
 }

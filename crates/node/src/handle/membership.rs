@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use ferrite_apply::Response;
 use ferrite_injected_bugs::injected_bug;
-use ferrite_lifecycle::updated_learners;
+use ferrite_lifecycle::updated_learners::may_be_mistaken;
 use ferrite_membership::{Cluster, ConfChangeContext, Member};
 use ferrite_proto::etcdserverpb as pb;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
@@ -101,11 +101,11 @@ impl Node {
         peer_urls: Vec<String>,
     ) -> Result<Vec<pb::Member>, Error> {
         self.catch_up_with_members().await?;
-        // The update then states the member's role, so this member must know of each promotion that a client knows of.
-        if updated_learners::may_be_mistaken(&self.published().cluster()) {
-            self.linearizable().await?;
-        }
         let cluster = self.published().cluster();
+        // A leader of etcd would promote it without restoring its role.
+        if may_be_mistaken(&cluster) && cluster.member(id).is_some_and(|it| it.is_learner) {
+            return Err(Error::LearnerUpdate);
+        }
         // With `--join`, a voter counts in no majority from the moment at which its move is in the log.
         let is_connected = |it: &&Member| {
             it.id == self.member_id() || self.transport().active_since(it.id).is_some()
@@ -118,8 +118,13 @@ impl Node {
         if self.config().join.is_some() && connected().count() < voters && others < quorum(voters) {
             return Err(Error::Unhealthy);
         }
-        let change = updated_learners::update(&cluster, id, peer_urls);
-        members_of(self.propose_conf_change(change).await)
+        let member = Member {
+            id,
+            peer_urls,
+            ..Member::default()
+        };
+        self.configure(ConfChangeType::ConfChangeUpdateNode, id, member.to_json())
+            .await
     }
 
     /// Ends this member as removed, because another one has stated that.
@@ -157,7 +162,7 @@ impl Node {
     }
 
     /// Proposes a membership change and waits until it is applied. It has no time limit of its own.
-    pub(crate) async fn propose_conf_change(&self, change: ConfChange) -> ProposalResult {
+    async fn propose_conf_change(&self, change: ConfChange) -> ProposalResult {
         let id = self.next_id();
         self.wait_for(
             id,

@@ -1,9 +1,10 @@
-//! The promotion of a learner on request.
+//! The promotion of a learner: on request, or as a step of a rejoin or of `--join`.
 
 use ferrite_apply::{AppliedPosition, ApplyError, Response};
 use ferrite_lifecycle::rejoin::Change;
 use ferrite_lifecycle::succession::awaits_removal;
 use ferrite_lifecycle::updated_learners;
+use ferrite_membership::Cluster;
 use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb as pb;
 use ferrite_proto::raftpb::ConfChange;
@@ -51,32 +52,34 @@ impl Node {
         if self.config().strict_reconfig_check && !cluster.is_ready_to_promote() {
             return Err(Error::NotEnoughStarted);
         }
-        let promotion = Change::Promote(id).encode();
-        let Some(update) = updated_learners::before_promotion(&cluster, id) else {
-            return members_of(self.propose_conf_change(promotion).await);
-        };
-        match self.change_directly_after(seen, update).await? {
-            Response::Members { index, .. } => {
-                let seen = AppliedPosition { index, ..seen };
-                members_of(self.change_directly_after(seen, promotion).await)
-            }
-            _ => Err(Error::Dropped),
+        match self.promote_after(seen, &cluster, id).await {
+            // Clients repeat a promotion after this error.
+            Err(Error::Dropped) => Err(Error::LearnerNotReady),
+            outcome => members_of(outcome),
         }
     }
 
-    /// Makes a change unless the log has another one after `seen`. Then the client gets the error on which it repeats a promotion.
-    async fn change_directly_after(
+    /// Promotes a learner of `cluster`, unless the log has another change after `seen`. `cluster` is not older than `seen`.
+    pub(super) async fn promote_after(
         &self,
-        seen: AppliedPosition,
-        change: ConfChange,
+        mut seen: AppliedPosition,
+        cluster: &Cluster,
+        id: MemberId,
     ) -> ProposalResult {
+        if let Some(update) = updated_learners::before_promotion(cluster, id) {
+            let Response::Members { index, .. } = self.change_after(seen, update).await? else {
+                return Err(Error::Dropped);
+            };
+            seen.index = index;
+        }
+        self.change_after(seen, Change::Promote(id).encode()).await
+    }
+
+    async fn change_after(&self, seen: AppliedPosition, change: ConfChange) -> ProposalResult {
         let input = |id| Input::ProposeConfChangeAt {
             seen,
             change: ConfChange { id, ..change },
         };
-        match self.change_membership(input).await {
-            Err(Error::Dropped) => Err(Error::LearnerNotReady),
-            outcome => outcome,
-        }
+        self.change_membership(input).await
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ferrite_lifecycle::answer::Request;
-use ferrite_lifecycle::rejoin::{Refusal, Step, is_under_way};
+use ferrite_lifecycle::rejoin::{Change, Refusal, Step, is_under_way};
 use ferrite_lifecycle::succession::returning_voter;
 use ferrite_lifecycle::{Backoff, Wait};
 use ferrite_proto::LogIndex;
@@ -105,8 +105,13 @@ pub(super) async fn execute(
         Step::Done => Ok(false),
         Step::Propose(change) => {
             tracing::info!(?change, "{purpose}");
-            node.change_membership(|id| seen.proposal(id, &change))
-                .await?;
+            match change {
+                Change::Promote(id) => node.promote_after(seen.applied, &seen.cluster, id).await?,
+                _ => {
+                    node.change_membership(|id| seen.proposal(id, &change))
+                        .await?
+                }
+            };
             Ok(true)
         }
         Step::Lead => {

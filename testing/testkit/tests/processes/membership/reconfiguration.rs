@@ -305,13 +305,17 @@ async fn a_learner_is_promoted_through_a_follower_in_a_mixed_cluster() {
     );
 }
 
-/// The member at `updater` updates a learner, which the one at `leader` then promotes. The member at position 2 runs etcd 3.6.
-async fn updated_and_promoted(updater: usize, leader: usize) {
+/// etcd 3.6 lists a learner as a voter after an update that states no role. It would refuse to apply the promotion, and count a
+/// smaller quorum from then on.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_36_DIR"]
+async fn etcd_3_6_counts_a_learner_that_it_has_updated_before_the_promotion() {
     use ServerKind::{Etcd36, Ferrite};
+    let _turn = beside_others().await;
     let builder = Cluster::builder().election_ms(STABLE_ELECTION_MS);
     let cluster = builder.kinds(&[Ferrite, Ferrite, Etcd36, Ferrite]).build();
     found(&cluster, 3).await;
-    cluster.move_leader(leader).await;
+    cluster.move_leader(0).await;
     let id = add(&cluster, &[0], 3, true).await;
     cluster.wait_healthy().await;
     let flags = [
@@ -323,31 +327,26 @@ async fn updated_and_promoted(updater: usize, leader: usize) {
 
     let peer_urls = vec![cluster.member(3).peer_url().to_owned()];
     let update = pb::MemberUpdateRequest { id, peer_urls };
-    let updated = cluster
-        .client(updater)
+    let refused = cluster
+        .client(1)
         .cluster()
-        .member_update(update)
+        .member_update(update.clone())
         .await;
+    assert!(error_text(&refused.unwrap_err()).contains("remove it and add it again"));
+    let updated = cluster.client(2).cluster().member_update(update).await;
     updated.expect("an update");
-    // etcd drops a change that comes before raft has heard that the last one is applied.
-    put(&cluster.client(leader), "k", "v").await;
-    let is_etcd_down = leader != 2;
-    if is_etcd_down {
-        cluster.member(2).kill9();
-    }
+    cluster.member(2).kill9();
     eventually("the learner is promoted", WAIT_TIMEOUT, async || {
         let promotion = pb::MemberPromoteRequest { id };
         cluster
-            .client(leader)
+            .client(0)
             .cluster()
             .member_promote(promotion)
             .await
             .ok()
     })
     .await;
-    if is_etcd_down {
-        cluster.member(2).start();
-    }
+    cluster.member(2).start();
     // Only a promotion that etcd accepts makes its raft log a configuration with four voters.
     let has_four_voters = |line: &str| {
         let voters = (line.split_once("switched to configuration voters=("))
@@ -363,14 +362,4 @@ async fn updated_and_promoted(updater: usize, leader: usize) {
             .then_some(())
     })
     .await;
-}
-
-/// etcd 3.6 lists a learner as a voter after an update that states no role. It would refuse to apply the promotion, and count a
-/// smaller quorum from then on.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ETCD_36_DIR"]
-async fn etcd_3_6_counts_a_learner_that_was_updated_before_its_promotion() {
-    let _turn = beside_others().await;
-    updated_and_promoted(2, 0).await;
-    updated_and_promoted(1, 2).await;
 }
