@@ -16,6 +16,7 @@ pub mod lease;
 pub mod leasing;
 pub mod namespace;
 pub mod ordering;
+mod renewer;
 pub mod services;
 pub mod tcp;
 pub mod watch;

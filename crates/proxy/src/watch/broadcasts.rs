@@ -82,10 +82,11 @@ impl Watcher {
     /// Sends the events that this watcher requested. Returns `false` if it cannot accept more.
     fn send(&mut self, response: &pb::WatchResponse) -> bool {
         let progress = is_progress(response);
-        if progress && !self.progress {
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        // The member of the shared watch may lag behind the one that has created this watcher.
+        if progress && (!self.progress || revision + 1 < self.next) {
             return true;
         }
-        let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if self.next == 0 {
             // The watcher has no start revision: it begins after the revision at which the member created the watch.
             self.next = revision + 1;

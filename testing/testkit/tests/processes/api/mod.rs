@@ -7,5 +7,5 @@ mod json_gateway;
 mod known_bugs;
 mod leases;
 mod repeated_locks;
-mod slow_apply;
+pub mod slow_apply;
 mod watch_guarantees;

@@ -11,6 +11,8 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use crate::durability::failpoints;
+use crate::limits::fairness::patient;
+use crate::replication::lagging_stages::with_failpoints;
 use crate::security::auth::{
     CHEAP, add_role, add_user, change_password, grant_role, permit, revoke_role, switch_on, token,
     with_token,
@@ -45,7 +47,7 @@ async fn links_of(cluster: &Cluster, member: usize) -> Vec<Link> {
     links
 }
 
-async fn renew(client: &Client, id: i64) -> Result<i64, Status> {
+pub async fn renew(client: &Client, id: i64) -> Result<i64, Status> {
     let request = tokio_stream::iter([pb::LeaseKeepAliveRequest { id }]);
     let mut responses = client.lease().lease_keep_alive(request).await?.into_inner();
     Ok(responses.message().await?.expect("a response").ttl)
@@ -558,8 +560,10 @@ async fn a_forwarded_renewal_gets_its_answer_from_a_leader_that_stays_two_second
 #[ignore = "needs failpoints"]
 async fn a_stream_goes_on_renewing_behind_a_renewal_that_waits() {
     let _turn = beside_others().await;
-    let (cluster, leader, follower) = three_members().await;
-    let slow = cluster.client(leader);
+    // The stream ends when the first renewal times out, which takes 29 seconds with this election timeout.
+    let cluster = with_failpoints(3).election_ms(12_000).start().await;
+    let leader = cluster.leader().await;
+    let (slow, follower) = (patient(&cluster, leader), (leader + 1) % 3);
     calls::grant(&slow, 1, TTL).await;
     before_entries(&cluster, leader, r#"1*sleep("10m")"#).await;
     put(&cluster.client(follower), "k", "v").await;

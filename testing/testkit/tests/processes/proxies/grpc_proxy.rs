@@ -688,6 +688,9 @@ async fn fifty_keepalive_clients_share_one_upstream_stream() {
         line.starts_with("grpc_server_started_total") && line.contains("LeaseKeepAlive")
     });
     assert!(line.is_some_and(|line| line.ends_with(" 1")), "{line:?}");
+    // The response to an earlier request would say nothing about a later one, so the member gets each.
+    let renewed = figure(&page, "etcd_debugging_lease_renewed_total");
+    assert_eq!(renewed, Some(100.0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -828,6 +831,13 @@ async fn members_check_users_and_no_client_reads_anothers_responses() {
     let refused = alice.kv().range(serializable("secret")).await;
     let refused = refused.expect_err("she may not");
     assert_eq!(refused.message(), "etcdserver: permission denied");
+    calls::grant(&root, 7, 60).await;
+    let attached = root.kv().put(requests::leased_put("secret", "s", 7)).await;
+    attached.expect("a put");
+    for (client, expected) in [(&root, Ok(60)), (&alice, Err(Code::PermissionDenied))] {
+        let renewed = crate::api::slow_apply::renew(client, 7).await;
+        assert_eq!(renewed.map_err(|status| status.code()), expected);
+    }
     let mut seen = Watch::of(&root, requests::watch("secret", 0), false)
         .await
         .expect("a watch");

@@ -11,7 +11,7 @@ use crate::durability::failpoints;
 use crate::maintenance::slow_disks::save_snapshot;
 use crate::{STABLE_ELECTION_MS, beside_others, put};
 
-pub(super) fn with_failpoints(members: usize) -> Builder {
+pub fn with_failpoints(members: usize) -> Builder {
     (Cluster::builder().members(members)).variable("GOFAIL_HTTP", "127.0.0.1:0")
 }
 

@@ -3,7 +3,7 @@
 mod discarded_entries;
 mod failover;
 mod forwarding;
-mod lagging_stages;
+pub mod lagging_stages;
 mod no_leader;
 mod slow_links;
 mod slow_quorums;
