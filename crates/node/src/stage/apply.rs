@@ -773,7 +773,12 @@ impl ApplyStage {
             ..found.cluster(before.id)
         };
         let (state, members) = (&self.publisher.state, Arc::new(cluster.clone()));
+        let (leases, has_skipped) = (&self.publisher.leases, self.has_skipped_entries());
         let publish = |alarms: &Alarms| {
+            if has_skipped {
+                // A leader has missed the grants in the skipped entries. Their deadlines must exist before a read can pass them.
+                leases.follow(LeaseChange::Skipped(progress.term), clock());
+            }
             state.set_cluster(members);
             state.set_alarms(alarms.clone());
             state.set_position(progress);
@@ -781,9 +786,8 @@ impl ApplyStage {
         let installed = self.applier.install(view, cluster, progress, publish);
         installed.map_err(|error| error.to_string())?;
         tracing::info!("applySnapshot: opened snapshot backend");
-        // Loading the index takes long, and a lease that was renewed meanwhile must not get an earlier deadline.
         let now = clock();
-        self.end_repair(now, effects);
+        self.end_repair(effects);
         self.waiting = BlockedOn::Nothing;
         self.committing = false;
         self.freeze_at = None;

@@ -24,7 +24,6 @@ use super::{ApplyStage, BlockedOn, Effects, Input, NORMAL_ENTRY};
 use crate::database::replay::Replay;
 use crate::stage::commit::{CommitJob, Input as CommitInput, Report};
 use crate::stage::raft::Input as RaftInput;
-use crate::state::leases::LeaseChange;
 use crate::state::repair::RepairStatus;
 
 /// An order of the repair. `Rewrite` and `Replace` end with a [`RepairStatus::outcome`].
@@ -203,7 +202,7 @@ impl ApplyStage {
             config: self.applier.config().clone(),
             cluster: Arc::clone(&self.cluster),
             revision: Revision(self.applier.store().current_revision()),
-            has_skipped: self.repair.skipped.is_some(),
+            has_skipped: self.has_skipped_entries(),
         }));
         self.waiting = BlockedOn::Install {
             progress,
@@ -259,8 +258,13 @@ impl ApplyStage {
         });
     }
 
+    /// Whether the next database replaces entries that this member has not applied.
+    pub(super) fn has_skipped_entries(&self) -> bool {
+        self.repair.skipped.is_some()
+    }
+
     /// Ends the repair after any installation: what was held or retained belongs to the old file.
-    pub(super) fn end_repair<R>(&mut self, now: Instant, effects: &mut Effects<R>) {
+    pub(super) fn end_repair<R>(&mut self, effects: &mut Effects<R>) {
         let status = Arc::clone(&self.repair.status);
         let ended = std::mem::replace(
             &mut self.repair,
@@ -271,11 +275,6 @@ impl ApplyStage {
         );
         if ended.held_commit.is_some() {
             self.answer_waiters(effects);
-        }
-        if ended.skipped.is_some() {
-            // A leader has missed the grants in the skipped entries.
-            let change = LeaseChange::Skipped(self.applier.progress().term);
-            self.publisher.leases.follow(change, now);
         }
         let mut status = ended.status.lock();
         let outcome = ended.fetched.map(|_| Ok(())).or(status.outcome.take());
