@@ -101,6 +101,10 @@ impl Node {
         peer_urls: Vec<String>,
     ) -> Result<Vec<pb::Member>, Error> {
         self.catch_up_with_members().await?;
+        // The role decides, so this member must have applied each addition and promotion that a client knows of.
+        if may_be_mistaken(&self.published().cluster()) {
+            self.linearizable().await?;
+        }
         let cluster = self.published().cluster();
         // A leader of etcd would promote it without restoring its role.
         if may_be_mistaken(&cluster) && cluster.member(id).is_some_and(|it| it.is_learner) {
@@ -162,7 +166,7 @@ impl Node {
     }
 
     /// Proposes a membership change and waits until it is applied. It has no time limit of its own.
-    async fn propose_conf_change(&self, change: ConfChange) -> ProposalResult {
+    pub(crate) async fn propose_conf_change(&self, change: ConfChange) -> ProposalResult {
         let id = self.next_id();
         self.wait_for(
             id,

@@ -172,7 +172,7 @@ impl Node {
     }
 
     /// Submits the input at once, so that the future does not hold it. The future waits for the result.
-    pub(super) fn wait_for(
+    pub(crate) fn wait_for(
         &self,
         id: u64,
         input: Input<ReadWaiter>,

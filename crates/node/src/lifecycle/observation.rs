@@ -165,12 +165,12 @@ impl Observation {
 
     /// The input that proposes a change with this request ID, unless this observation is outdated by then.
     pub fn proposal<R>(&self, id: u64, change: &Change) -> Input<R> {
-        Input::ProposeConfChangeAt {
-            seen: self.applied,
-            change: ConfChange {
-                id,
-                ..change.encode()
-            },
-        }
+        proposal_at(self.applied, change.encode(), id)
     }
+}
+
+/// The input that proposes a change with this request ID, unless the log has another change after `seen`.
+pub(super) fn proposal_at<R>(seen: AppliedPosition, change: ConfChange, id: u64) -> Input<R> {
+    let change = ConfChange { id, ..change };
+    Input::ProposeConfChangeAt { seen, change }
 }

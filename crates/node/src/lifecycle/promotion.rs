@@ -7,13 +7,11 @@ use ferrite_lifecycle::updated_learners;
 use ferrite_membership::Cluster;
 use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb as pb;
-use ferrite_proto::raftpb::ConfChange;
 
+use super::observation::proposal_at;
 use crate::Node;
 use crate::error::Error;
 use crate::handle::membership::{is_ready, members_of};
-use crate::stage::raft::Input;
-use crate::state::ProposalResult;
 
 impl Node {
     /// Promotes a learner to a voter. Only the leader knows whether the learner has caught up.
@@ -52,34 +50,40 @@ impl Node {
         if self.config().strict_reconfig_check && !cluster.is_ready_to_promote() {
             return Err(Error::NotEnoughStarted);
         }
-        match self.promote_after(seen, &cluster, id).await {
+        let promotion = Change::Promote(id).encode();
+        // The entry may be committed under another leader, so only its application answers the client.
+        let promoted = async {
+            let Some(seen) = self.restore_role(seen, &cluster, id).await? else {
+                return self.propose_conf_change(promotion).await;
+            };
+            let request_id = self.next_id();
+            let input = proposal_at(seen, promotion, request_id);
+            self.wait_for(request_id, input, None).await
+        };
+        match promoted.await {
             // Clients repeat a promotion after this error.
             Err(Error::Dropped) => Err(Error::LearnerNotReady),
             outcome => members_of(outcome),
         }
     }
 
-    /// Promotes a learner of `cluster`, unless the log has another change after `seen`. `cluster` is not older than `seen`.
-    pub(super) async fn promote_after(
+    /// Restores the role of a learner on older members, if `cluster` may have any. Returns the position that no other change may
+    /// follow before the promotion. `cluster` is not older than `seen`.
+    pub(super) async fn restore_role(
         &self,
-        mut seen: AppliedPosition,
+        seen: AppliedPosition,
         cluster: &Cluster,
         id: MemberId,
-    ) -> ProposalResult {
-        if let Some(update) = updated_learners::before_promotion(cluster, id) {
-            let Response::Members { index, .. } = self.change_after(seen, update).await? else {
-                return Err(Error::Dropped);
-            };
-            seen.index = index;
-        }
-        self.change_after(seen, Change::Promote(id).encode()).await
-    }
-
-    async fn change_after(&self, seen: AppliedPosition, change: ConfChange) -> ProposalResult {
-        let input = |id| Input::ProposeConfChangeAt {
-            seen,
-            change: ConfChange { id, ..change },
+    ) -> Result<Option<AppliedPosition>, Error> {
+        let Some(update) = updated_learners::before_promotion(cluster, id) else {
+            return Ok(None);
         };
-        self.change_membership(input).await
+        match self
+            .change_membership(|id| proposal_at(seen, update, id))
+            .await?
+        {
+            Response::Members { index, .. } => Ok(Some(AppliedPosition { index, ..seen })),
+            _ => Err(Error::Dropped),
+        }
     }
 }

@@ -8,7 +8,7 @@ use ferrite_lifecycle::succession::returning_voter;
 use ferrite_lifecycle::{Backoff, Wait};
 use ferrite_proto::LogIndex;
 
-use super::observation::{Observation, await_witnesses};
+use super::observation::{Observation, await_witnesses, proposal_at};
 use super::questions;
 use crate::presence::Topic;
 use crate::{Error, Node};
@@ -105,13 +105,13 @@ pub(super) async fn execute(
         Step::Done => Ok(false),
         Step::Propose(change) => {
             tracing::info!(?change, "{purpose}");
-            match change {
-                Change::Promote(id) => node.promote_after(seen.applied, &seen.cluster, id).await?,
-                _ => {
-                    node.change_membership(|id| seen.proposal(id, &change))
-                        .await?
-                }
+            let restored = match change {
+                Change::Promote(id) => node.restore_role(seen.applied, &seen.cluster, id).await?,
+                _ => None,
             };
+            let position = restored.unwrap_or(seen.applied);
+            node.change_membership(|id| proposal_at(position, change.encode(), id))
+                .await?;
             Ok(true)
         }
         Step::Lead => {

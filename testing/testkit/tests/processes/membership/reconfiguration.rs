@@ -8,6 +8,9 @@ use ferrite_testkit::{
 };
 use tonic::Code;
 
+use crate::durability::failpoints;
+use crate::limits::fairness::patient;
+use crate::replication::lagging_stages::with_failpoints;
 use crate::{STABLE_ELECTION_MS, beside_others, put};
 
 /// How long the members must have been connected before another may join.
@@ -305,6 +308,46 @@ async fn a_learner_is_promoted_through_a_follower_in_a_mixed_cluster() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_promotion_succeeds_although_its_leader_hands_over_before_it_has_applied_it() {
+    let _turn = beside_others().await;
+    let cluster = with_failpoints(3).election_ms(STABLE_ELECTION_MS).build();
+    found(&cluster, 2).await;
+    cluster.move_leader(0).await;
+    let id = add(&cluster, &[0], 2, true).await;
+    cluster
+        .member(2)
+        .start_once_with(&["--initial-cluster-state=existing".into()]);
+    cluster.member(2).ready(WAIT_TIMEOUT).await;
+    let target_id = cluster.link(1, 1).await.from_id;
+    let address = failpoints::address(cluster.member(0)).await;
+    failpoints::set(&address, "beforeApplyOneConfChange", r#"1*sleep("3s")"#);
+
+    let client = patient(&cluster, 0);
+    let promotion = eventually("the learner is in sync", WAIT_TIMEOUT, async || {
+        let answer = client
+            .cluster()
+            .member_promote(pb::MemberPromoteRequest { id })
+            .await;
+        let is_early = (answer.as_ref()).is_err_and(|it| it.message().contains("in sync"));
+        (!is_early).then_some(answer)
+    });
+    let handover = async {
+        eventually("the follower has applied it", WAIT_TIMEOUT, async || {
+            let members = calls::members(&cluster.client(1)).await;
+            members.iter().all(|it| !it.is_learner).then_some(())
+        })
+        .await;
+        let _maybe_late = client
+            .maintenance()
+            .move_leader(pb::MoveLeaderRequest { target_id })
+            .await;
+    };
+    let (answer, ()) = tokio::join!(promotion, handover);
+    answer.expect("the promotion");
+}
+
 /// etcd 3.6 lists a learner as a voter after an update that states no role. It would refuse to apply the promotion, and count a
 /// smaller quorum from then on.
 #[tokio::test(flavor = "multi_thread")]
@@ -332,7 +375,7 @@ async fn etcd_3_6_counts_a_learner_that_it_has_updated_before_the_promotion() {
         .cluster()
         .member_update(update.clone())
         .await;
-    assert!(error_text(&refused.unwrap_err()).contains("remove it and add it again"));
+    assert!(error_text(&refused.unwrap_err()).contains("a learner cannot be updated"));
     let updated = cluster.client(2).cluster().member_update(update).await;
     updated.expect("an update");
     cluster.member(2).kill9();
