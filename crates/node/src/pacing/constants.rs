@@ -59,8 +59,6 @@ pub const TRANSFER_AFTER_TIMEOUTS: usize = 3;
 pub const TRANSFER_BURST: usize = 3;
 /// Election timeouts between further transfers to one member, so that a crash loop costs one election a minute.
 pub const TRANSFER_INTERVAL_TIMEOUTS: usize = 60;
-/// How often the wait for the next trial doubles after a preferred leader has given up. It then lasts about an hour.
-pub const PROBATION_DOUBLINGS_MAX: u32 = 6;
 /// Most padding of one read with which a member tries its link before it asks for the leadership. Ten a second try 10 MB/s.
 pub const PROBE_BYTES_MAX: usize = 1 << 20;
 /// The padding is this multiple of what a leader sends. A link that is only just enough has no room for reads, retransmissions or a peak.

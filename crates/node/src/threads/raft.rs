@@ -24,7 +24,7 @@ use crate::recovery::assemble::READ_RETRY_MS;
 use crate::recovery::log_fault;
 use crate::stage::apply::Input as ApplyInput;
 use crate::stage::log::Input as LogInput;
-use crate::stage::raft::{Effects, Input, PriorityEvent, RaftStage, ReadFailure};
+use crate::stage::raft::{Effects, Input, RaftStage, ReadFailure};
 use crate::state::ReadWaiter;
 use crate::state::status::{Leadership, RaftStatus};
 
@@ -100,23 +100,18 @@ impl Worker for RaftThread {
                 tracing::warn!(target: "raft", reason, "left-out" = left_out, "refused a raft message");
             }
         }
-        effects.priority_event.inspect(log_priority_event);
+        if effects.has_failed_trial {
+            log_failed_trial();
+        }
         self.execute(effects);
     }
 }
 
-fn log_priority_event(event: &PriorityEvent) {
-    match *event {
-        PriorityEvent::TrialFailed => tracing::warn!(
-            target: "raft",
-            "this member has the higher priority, but does not ask for the leadership: its links have not carried the current writes"
-        ),
-        PriorityEvent::GaveUp { to } => tracing::warn!(
-            target: "raft",
-            successor = format!("{to:x}"),
-            "this member has a high priority, and gives the leadership up: its entries reach no quorum within the request timeout"
-        ),
-    }
+fn log_failed_trial() {
+    tracing::warn!(
+        target: "raft",
+        "this member has the higher priority, but does not ask for the leadership: its links have not carried the current writes"
+    );
 }
 
 /// Logs when writes begin or cease to have one copy.

@@ -6,7 +6,6 @@ mod common;
 mod defragmentation;
 mod lost_log;
 mod pacing;
-mod probation;
 mod raft_stage;
 mod received_snapshots;
 mod restore;

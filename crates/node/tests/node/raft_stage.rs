@@ -13,16 +13,9 @@ use ferrite_raft::{Config, MemStorage, RawNode};
 use ferrite_witness::{Report, Reporter};
 use prost::Message as _;
 
-/// The request timeout.
-pub const HOLD_TICKS: usize = 70;
-
-pub(crate) type Stage = RaftStage<()>;
+type Stage = RaftStage<()>;
 
 fn stage(voters: Vec<MemberId>) -> Stage {
-    stage_with_priority(voters, 1)
-}
-
-pub(crate) fn stage_with_priority(voters: Vec<MemberId>, priority: u64) -> Stage {
     let storage = MemStorage::with_conf_state(ConfState {
         voters,
         ..ConfState::default()
@@ -42,11 +35,11 @@ pub(crate) fn stage_with_priority(voters: Vec<MemberId>, priority: u64) -> Stage
         id: MemberId(1),
         election_ticks: 10,
         read_retry_ticks: 5,
-        hold_ticks: HOLD_TICKS,
+        hold_ticks: 70,
         catchup_entries: 100,
         log_bytes_max: 1 << 20,
         pre_vote: true,
-        priority,
+        priority: 1,
         first_read_context: 1,
         catch_up: ferrite_node::stage::raft::CatchUpLimits {
             bytes: u64::MAX,
@@ -66,7 +59,7 @@ fn persisted(job: PersistJob) -> Input<()> {
 }
 
 /// Handles one input. All writes that result from it are durable at once.
-pub(crate) fn settle(stage: &mut Stage, input: Input<()>) -> Effects<()> {
+fn settle(stage: &mut Stage, input: Input<()>) -> Effects<()> {
     let mut all = stage.step([input]);
     let mut jobs = std::mem::take(&mut all.persist);
     while !jobs.is_empty() {
@@ -82,7 +75,7 @@ fn tick() -> Input<()> {
     Input::Tick
 }
 
-pub(crate) fn propose(term: Term, id: u64) -> Input<()> {
+fn propose(term: Term, id: u64) -> Input<()> {
     let data = Bytes::from(format!("request {id}"));
     let proposal = Proposal { id, data };
     Input::ProposeInTerm {
@@ -125,7 +118,7 @@ fn a_term_bound_proposal_is_dropped_without_a_leader() {
     assert!(effects.send.is_empty());
 }
 
-pub(crate) fn message(kind: MessageType, from: MemberId, term: Term) -> Input<()> {
+fn message(kind: MessageType, from: MemberId, term: Term) -> Input<()> {
     Input::Peer(fixtures::message(kind, from, MemberId(1), term))
 }
 

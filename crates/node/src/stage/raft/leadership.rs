@@ -5,8 +5,8 @@ use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId};
 use ferrite_raft::StateRole;
 
+use super::RaftStage;
 use super::succession::Succession;
-use super::{Effects, RaftStage};
 use crate::state::status::Leadership;
 
 impl<R> RaftStage<R> {
@@ -148,8 +148,8 @@ impl<R> RaftStage<R> {
         }
     }
 
-    pub(super) fn tick_leadership(&mut self, effects: &mut Effects<R>) {
-        let gives_way = self.tick_disks() || self.tick_probation(effects);
+    pub(super) fn tick_leadership(&mut self) {
+        let gives_way = self.tick_disks();
         (self.raw).set_campaign_allowed(!gives_way && !self.is_replaced);
         self.early_votes.tick();
         if self.raw.is_leader() && self.excuses_silence() && !self.is_transferring() {

@@ -11,7 +11,6 @@ mod disks;
 mod early_votes;
 mod leadership;
 mod priority;
-mod probation;
 mod proposals;
 mod reads;
 mod succession;
@@ -45,7 +44,6 @@ use changes::LoggedChanges;
 use disks::Disks;
 use early_votes::EarlyVotes;
 use priority::Priorities;
-use probation::Probation;
 use proposals::Held;
 use reads::ReadRound;
 use succession::Succession;
@@ -54,7 +52,6 @@ use unsent::Unsent;
 use witness::Witnesses;
 
 pub use catch_up::CatchUpLimits;
-pub use priority::PriorityEvent;
 pub use unconfirmed::Proposal;
 
 /// A job that the log stage has completed. Jobs complete in order.
@@ -200,8 +197,8 @@ pub struct Effects<R> {
     pub leader_changed: bool,
     /// Descriptions of invalid messages from peers, to be logged.
     pub rejected_messages: Vec<String>,
-    /// A decision against this member's priority, to be logged.
-    pub priority_event: Option<PriorityEvent>,
+    /// Whether this member has failed the trial of its links, to be logged.
+    pub has_failed_trial: bool,
     /// Number of read-index rounds that timed out without a quorum's confirmation.
     pub slow_reads: usize,
     /// Contexts of read-index rounds that are sent again because no response arrived.
@@ -222,7 +219,7 @@ impl<R> Default for Effects<R> {
             lost: Vec::new(),
             leader_changed: false,
             rejected_messages: Vec::new(),
-            priority_event: None,
+            has_failed_trial: false,
             slow_reads: 0,
             reads_retried: Vec::new(),
             log_fault: None,
@@ -241,7 +238,7 @@ impl<R> Effects<R> {
             && self.dropped.is_empty()
             && self.lost.is_empty()
             && self.rejected_messages.is_empty()
-            && self.priority_event.is_none()
+            && !self.has_failed_trial
             && !self.leader_changed
             && self.slow_reads == 0
             && self.reads_retried.is_empty()
@@ -305,7 +302,6 @@ pub struct RaftStage<R> {
     early_votes: EarlyVotes,
     addresses: Option<Addresses>,
     priorities: Priorities,
-    probation: Probation,
     disks: Disks,
     witnesses: Witnesses,
     catch_up: CatchUp,
@@ -331,7 +327,6 @@ impl<R> RaftStage<R> {
             last_hard_state: hard_state,
             addresses: None,
             priorities: Priorities::default(),
-            probation: Probation::default(),
             witnesses: Witnesses::default(),
             deferred: None,
             changes,
@@ -625,7 +620,7 @@ impl<R> RaftStage<R> {
     fn tick(&mut self, effects: &mut Effects<R>) {
         self.tick_priority(effects);
         self.tick_witness();
-        self.tick_leadership(effects);
+        self.tick_leadership();
         self.tick_proposals(effects);
         self.tick_reads(effects);
         let raw = &self.raw;

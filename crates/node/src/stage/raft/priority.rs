@@ -15,24 +15,12 @@ use super::trial::{Progress, Trial};
 use super::{Effects, RaftStage};
 use crate::config::LEADER_PRIORITY_DEFAULT;
 use crate::pacing::constants::{
-    PROBATION_DOUBLINGS_MAX, TRANSFER_AFTER_TIMEOUTS, TRANSFER_BURST, TRANSFER_INTERVAL_TIMEOUTS,
+    TRANSFER_AFTER_TIMEOUTS, TRANSFER_BURST, TRANSFER_INTERVAL_TIMEOUTS,
 };
 
 /// Encodes and decodes a priority, so that the default is an absent field.
 fn code(priority: u64) -> u64 {
     priority ^ LEADER_PRIORITY_DEFAULT
-}
-
-/// Why a member does not lead although its priority is the higher one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PriorityEvent {
-    /// Its links have not carried the padding of a trial.
-    TrialFailed,
-    /// It has given the leadership up.
-    GaveUp {
-        /// The successor.
-        to: MemberId,
-    },
 }
 
 /// For how long a member has answered and kept up.
@@ -72,13 +60,11 @@ pub(super) struct Priorities {
     followed: MemberId,
     /// For a follower that wants to lead.
     pub(super) trial: Trial,
-    /// How often this member has given up a leadership that it had because of its priority.
-    failed_probations: u32,
     /// For a leader: its commit index at the beginning of this period, and that of the period before.
     committed: [LogIndex; 2],
     /// The tick until which this member states the priority 0, because it has given the leadership up.
     yields_until: usize,
-    /// The tick until which this member states the priority 0 and campaigns late, because it has failed a trial or a probation.
+    /// The tick until which this member states the priority 0 and campaigns late, because it has failed a trial.
     demoted_until: usize,
     /// By member: the tick at which its earlier transfers are forgotten.
     debts: BTreeMap<MemberId, usize>,
@@ -105,16 +91,6 @@ impl<R> RaftStage<R> {
     fn note_failed_trial(&mut self) {
         let ticks = self.transfer_debt().max(2 * self.transfer_interval());
         self.priorities.demoted_until = self.priorities.now + ticks;
-    }
-
-    /// Lengthens the wait for the next trial: a load that has passed one trial and failed later will do so again.
-    pub(super) fn note_failed_probation(&mut self) {
-        let doublings = (self.priorities.failed_probations).min(PROBATION_DOUBLINGS_MAX);
-        self.priorities.failed_probations = doublings + 1;
-        for _ in 0..1 << doublings {
-            self.count_transfer(self.params.id);
-        }
-        self.note_failed_trial();
     }
 
     fn transfer_interval(&self) -> usize {
@@ -232,20 +208,9 @@ impl<R> RaftStage<R> {
         (self.priorities.followers.get(&id)).is_some_and(|it| it.heard_ticks > 0)
     }
 
-    /// The last leader that this member has followed.
-    pub(super) fn last_followed(&self) -> MemberId {
-        self.priorities.followed
-    }
-
-    /// Whether this member has failed a trial or a probation, and therefore counts as one with the priority 0.
+    /// Whether this member has failed a trial, and therefore counts as one with the priority 0.
     fn is_demoted(&self) -> bool {
         self.priorities.now < self.priorities.demoted_until
-    }
-
-    /// Whether the priority may be why this member leads: it is above the default, or above that of the last leader.
-    pub(super) fn is_preferred(&self) -> bool {
-        let lowest = code(self.priorities.own.code).min(LEADER_PRIORITY_DEFAULT);
-        self.params.priority > lowest && !self.is_demoted()
     }
 
     /// Whether a witness leaves only this member to succeed the last leader.
@@ -328,7 +293,7 @@ impl<R> RaftStage<R> {
         if asks || ticks == 0 || ticks >= 2 * self.steady_ticks() {
             if was_padding && !asks {
                 self.note_failed_trial();
-                effects.priority_event = Some(PriorityEvent::TrialFailed);
+                effects.has_failed_trial = true;
             }
             return self.priorities.end_trial();
         }

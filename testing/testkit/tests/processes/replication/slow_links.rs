@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ferrite_testkit::ServerKind::{self, Etcd, Ferrite};
-use ferrite_testkit::{Builder, Cluster, Ports, requests, wait_until};
+use ferrite_testkit::{Builder, Cluster, Ports, wait_until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -172,33 +172,4 @@ async fn a_preferred_member_with_a_slow_link_to_another_follower_does_not_ask_fo
         waits_for_its_link_to_the_other_follower(Ferrite),
         waits_for_its_link_to_the_other_follower(Etcd)
     );
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_preferred_member_gives_the_leadership_up_only_when_a_write_has_timed_out() {
-    let (_turn, mut ports) = (beside_others().await, Ports::default());
-    let builder = Cluster::builder().members(3);
-    let builder = builder.extra_args_at(0, &["--leader-priority=2"]);
-    let (cluster, slow) = start(builder, &mut ports).await;
-    // It passes its trial while no client writes.
-    cluster.move_leader(1).await;
-    wait_until("the preferred member leads", async || {
-        cluster.leader().await == 0
-    })
-    .await;
-    slow.store(ALL, Ordering::Relaxed);
-    let has_given_up = || cluster.member(0).log().contains("gives the leadership up");
-    // These values take 4 and 12 seconds, and the request timeout is 8.
-    let client = patient(&cluster, 2);
-    put(&client, "key", &"v".repeat(100_000)).await;
-    assert!(!has_given_up());
-    let _timed_out = client
-        .kv()
-        .put(requests::put("key", "v".repeat(300_000)))
-        .await;
-    wait_until("another member leads", async || {
-        has_given_up() && cluster.leader().await != 0
-    })
-    .await;
-    write_faster_than_the_link(&cluster, 2).await;
 }
