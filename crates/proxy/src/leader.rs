@@ -79,6 +79,12 @@ impl LeaderRequirement {
     }
 }
 
+/// Makes a member refuse or end this call while it has no leader.
+pub(crate) fn require_leader<T>(request: &mut Request<T>) {
+    let value = MetadataValue::from_static("true");
+    request.metadata_mut().insert(REQUIRES, value);
+}
+
 /// The error for streams that require a leader.
 #[must_use]
 pub fn no_leader() -> Status {
@@ -119,8 +125,7 @@ async fn watch_once(client: &Client, sender: &watch::Sender<Option<bool>>) -> Wa
     };
     let (_open, requests) = ferrite_client::single_watch(&create);
     let mut request = Request::new(requests);
-    let value = MetadataValue::from_static("true");
-    request.metadata_mut().insert(REQUIRES, value);
+    require_leader(&mut request);
     let Ok(opened) = client.watch().watch(request).await else {
         return WatchEnd::NotOpened;
     };

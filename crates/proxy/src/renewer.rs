@@ -1,24 +1,24 @@
 //! Sends the renewals of leases to a member, over one stream for any number of clients.
 //!
-//! Each renewal is a request of its own: the response to an earlier one says nothing about it, and would not move the deadline. A broken
-//! stream is opened again and its requests are repeated, which is harmless for renewals.
+//! Each lease has at most one request in flight, because etcd answers one after the other and clients repeat what is late. Renewals
+//! that arrive meanwhile share the next request: the response to an earlier one says nothing about them. A broken stream is opened
+//! again and its requests are repeated, which is harmless for renewals.
 
-use std::collections::VecDeque;
+use std::collections::HashMap;
 use std::time::Duration;
 
 use ferrite_client::{Client, Code, pb};
-use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
-use tokio_stream::StreamExt as _;
-use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Status, Streaming};
 
 use crate::call::{Caller, strip_status};
+use crate::leader::require_leader;
 
 /// Maximum number of a client's requests that wait for a response; further ones stay unread. They carry 50,000 renewals a
 /// second over a round trip of 80 ms.
 const IN_FLIGHT_MAX: usize = 4_096;
-/// Maximum number of queued requests to the member.
+/// Maximum number of queued renewals of all clients.
 const REQUESTS_MAX: usize = 1024;
 /// Delay before a stream is opened again.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -26,13 +26,68 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The response to one renewal.
 pub type KeepAliveResult = Result<pb::LeaseKeepAliveResponse, Status>;
 
+type Reply = oneshot::Sender<KeepAliveResult>;
+
 struct Renewal {
-    request: pb::LeaseKeepAliveRequest,
-    answer: oneshot::Sender<KeepAliveResult>,
+    lease: i64,
+    reply: Reply,
 }
 
-/// The renewals that have no response, in the order of their requests.
-type Unanswered = Mutex<VecDeque<Renewal>>;
+/// The renewals of a lease that has a request in flight.
+#[derive(Default)]
+struct Waiting {
+    /// These get the response to that request.
+    current: Vec<Reply>,
+    /// These have arrived after it was sent.
+    next: Vec<Reply>,
+}
+
+/// The renewals without a response, by lease.
+#[derive(Default)]
+struct Unanswered(HashMap<i64, Waiting>);
+
+impl Unanswered {
+    /// Adds a renewal. Returns its lease if that needs a request.
+    fn add(&mut self, Renewal { lease, reply }: Renewal) -> Option<i64> {
+        let waiting = self.0.entry(lease).or_default();
+        let is_first = waiting.current.is_empty();
+        match is_first {
+            true => waiting.current.push(reply),
+            false => waiting.next.push(reply),
+        }
+        is_first.then_some(lease)
+    }
+
+    /// Passes a response on. Returns its lease if that needs another request.
+    fn answer(&mut self, response: pb::LeaseKeepAliveResponse) -> Option<i64> {
+        let Waiting { current, next } = self.0.remove(&response.id)?;
+        for reply in current {
+            let _gone = reply.send(Ok(response));
+        }
+        if next.is_empty() {
+            return None;
+        }
+        self.0.entry(response.id).or_default().current = next;
+        Some(response.id)
+    }
+
+    fn refuse(&mut self, status: &Status) {
+        for (_, waiting) in self.0.drain() {
+            for reply in waiting.current.into_iter().chain(waiting.next) {
+                let _gone = reply.send(Err(strip_status(status)));
+            }
+        }
+    }
+
+    /// Prepares for a new stream, whose first requests serve all clients that still wait.
+    fn restart(&mut self) {
+        self.0.retain(|_, waiting| {
+            waiting.current.append(&mut waiting.next);
+            waiting.current.retain(|reply| !reply.is_closed());
+            !waiting.current.is_empty()
+        });
+    }
+}
 
 /// A handle to the stream. The stream ends with its last handle.
 #[derive(Clone)]
@@ -54,10 +109,10 @@ impl Renewer {
     ) {
         let (order, mut in_flight) = mpsc::channel(IN_FLIGHT_MAX);
         let ask = async move {
-            while let Ok(Some(request)) = requests.message().await {
-                let (answer, receiver) = oneshot::channel();
+            while let Ok(Some(pb::LeaseKeepAliveRequest { id: lease })) = requests.message().await {
+                let (reply, receiver) = oneshot::channel();
                 if order.send(receiver).await.is_err()
-                    || self.0.send(Renewal { request, answer }).await.is_err()
+                    || self.0.send(Renewal { lease, reply }).await.is_err()
                 {
                     return;
                 }
@@ -76,19 +131,17 @@ impl Renewer {
 /// Opens one stream after the other, each when a request waits.
 async fn run_streams(client: Client, caller: Caller, mut wanted: mpsc::Receiver<Renewal>) {
     while let Some(first) = wanted.recv().await {
-        let mut unanswered = Unanswered::new([first].into());
-        while let Err(status) = forward(&client, &caller, &mut wanted, &unanswered).await {
-            let unanswered = unanswered.get_mut();
+        let mut unanswered = Unanswered::default();
+        unanswered.add(first);
+        while let Err(status) = forward(&client, &caller, &mut wanted, &mut unanswered).await {
             if !matches!(
                 status.code(),
                 Code::Unavailable | Code::Unknown | Code::Internal
             ) {
-                for renewal in unanswered.drain(..) {
-                    let _gone = renewal.answer.send(Err(strip_status(&status)));
-                }
+                unanswered.refuse(&status);
             }
-            unanswered.retain(|renewal| !renewal.answer.is_closed());
-            if unanswered.is_empty() {
+            unanswered.restart();
+            if unanswered.0.is_empty() {
                 break;
             }
             tokio::time::sleep(PAUSE).await;
@@ -101,41 +154,55 @@ async fn forward(
     client: &Client,
     caller: &Caller,
     wanted: &mut mpsc::Receiver<Renewal>,
-    unanswered: &Unanswered,
+    unanswered: &mut Unanswered,
 ) -> Result<(), Status> {
-    let repeated = Vec::from_iter(unanswered.lock().iter().map(|renewal| renewal.request));
-    let (requests, queued) = mpsc::channel(REQUESTS_MAX);
-    let stream = caller.request(tokio_stream::iter(repeated).chain(ReceiverStream::new(queued)));
-    // The member may open the stream only with its first response, and may read requests only after it has sent responses.
-    let send = async {
-        loop {
-            let room = requests.reserve().await;
-            let Ok(room) = room else {
-                // The responses end with the reason.
-                return std::future::pending().await;
-            };
-            let Some(renewal) = wanted.recv().await else {
-                return Ok(());
-            };
-            let request = renewal.request;
-            unanswered.lock().push_back(renewal);
-            room.send(request);
-        }
-    };
-    let receive = async {
-        let mut answers = client.lease().lease_keep_alive(stream).await?.into_inner();
-        while let Some(answer) = answers.message().await? {
-            let mut unanswered = unanswered.lock();
-            let oldest = unanswered.iter().position(|it| it.request.id == answer.id);
-            if let Some(renewal) = oldest.and_then(|at| unanswered.remove(at)) {
-                let _gone = renewal.answer.send(Ok(answer));
-            }
-        }
-        Err(Status::unavailable("the member ended the stream"))
-    };
-    tokio::select! {
-        biased;
-        ended = receive => ended,
-        ended = send => ended,
+    // It holds at most one request for each lease in `unanswered`.
+    let (requests, queued) = mpsc::unbounded_channel();
+    // If the stream has ended, its responses tell why.
+    let ask = |id| _ = requests.send(pb::LeaseKeepAliveRequest { id });
+    unanswered.0.keys().copied().for_each(ask);
+    let mut stream = caller.request(UnboundedReceiverStream::new(queued));
+    // A member that is cut off then ends the stream, and the next one goes to another member before the leases expire.
+    require_leader(&mut stream);
+    let mut responses = client.lease().lease_keep_alive(stream).await?.into_inner();
+    loop {
+        let lease = tokio::select! {
+            biased;
+            response = responses.message() => match response? {
+                Some(response) => unanswered.answer(response),
+                None => return Err(Status::unavailable("the member ended the stream")),
+            },
+            renewal = wanted.recv() => match renewal {
+                Some(renewal) => unanswered.add(renewal),
+                None => return Ok(()),
+            },
+        };
+        lease.into_iter().for_each(ask);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renewals_that_arrive_during_a_request_share_the_next_one() {
+        let mut unanswered = Unanswered::default();
+        let mut clients = [Some(7), None, None].map(|request| {
+            let (reply, receiver) = oneshot::channel();
+            assert_eq!(unanswered.add(Renewal { lease: 7, reply }), request);
+            receiver
+        });
+        let response = |ttl| pb::LeaseKeepAliveResponse {
+            id: 7,
+            ttl,
+            header: None,
+        };
+        assert_eq!(unanswered.answer(response(60)), Some(7));
+        assert_eq!(unanswered.answer(response(0)), None);
+        let ttls = clients
+            .each_mut()
+            .map(|it| it.try_recv().expect("a reply").expect("a response").ttl);
+        assert_eq!(ttls, [60, 0, 0]);
     }
 }

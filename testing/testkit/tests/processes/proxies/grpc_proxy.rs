@@ -688,9 +688,38 @@ async fn fifty_keepalive_clients_share_one_upstream_stream() {
         line.starts_with("grpc_server_started_total") && line.contains("LeaseKeepAlive")
     });
     assert!(line.is_some_and(|line| line.ends_with(" 1")), "{line:?}");
-    // The response to an earlier request would say nothing about a later one, so the member gets each.
-    let renewed = figure(&page, "etcd_debugging_lease_renewed_total");
-    assert_eq!(renewed, Some(100.0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn renewals_leave_a_member_that_is_cut_off() {
+    let _turn = beside_others().await;
+    let dir = tempfile::tempdir().expect("a folder");
+    let cluster = Cluster::builder().members(3).partitionable().start().await;
+    let endpoints = [0, 1, 2].map(|index| cluster.member(index).endpoint());
+    let proxy = Proxy::start(Ferrite, &dir, &endpoints, &[]).await;
+    let client = proxy.client();
+    calls::grant(&client, 7, 600).await;
+    let renewed = async || crate::api::slow_apply::renew(&client, 7).await.ok();
+    assert_eq!(renewed().await, Some(600));
+    let page = async |index: usize| http_get(endpoints[index], "/metrics").await;
+    let count = |page: &str, name: &str| {
+        let is_wanted = |line: &&str| line.starts_with(name) && line.contains("LeaseKeepAlive");
+        page.lines()
+            .filter(is_wanted)
+            .filter(|line| !line.ends_with(" 0"))
+            .count()
+    };
+    let mut holder = 0;
+    while count(&page(holder).await, "grpc_server_started_total") == 0 {
+        holder += 1;
+    }
+    cluster.partition(&[holder]).await;
+    // Without a renewal, only the requirement of a leader ends the stream.
+    eventually("the member ends the stream", WAIT_TIMEOUT, async || {
+        (count(&page(holder).await, "grpc_server_handled_total") > 0).then_some(())
+    })
+    .await;
+    assert_eq!(renewed().await, Some(600));
 }
 
 #[tokio::test(flavor = "multi_thread")]
