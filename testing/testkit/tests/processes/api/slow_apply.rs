@@ -11,8 +11,6 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use crate::durability::failpoints;
-use crate::limits::fairness::patient;
-use crate::replication::lagging_stages::with_failpoints;
 use crate::security::auth::{
     CHEAP, add_role, add_user, change_password, grant_role, permit, revoke_role, switch_on, token,
     with_token,
@@ -560,16 +558,15 @@ async fn a_forwarded_renewal_gets_its_answer_from_a_leader_that_stays_two_second
 #[ignore = "needs failpoints"]
 async fn a_stream_goes_on_renewing_behind_a_renewal_that_waits() {
     let _turn = beside_others().await;
-    // The stream ends when the first renewal times out, which takes 29 seconds with this election timeout.
-    let cluster = with_failpoints(3).election_ms(12_000).start().await;
-    let leader = cluster.leader().await;
-    let (slow, follower) = (patient(&cluster, leader), (leader + 1) % 3);
+    let (cluster, leader, follower) = three_members().await;
+    let slow = cluster.client(leader);
     calls::grant(&slow, 1, TTL).await;
     before_entries(&cluster, leader, r#"1*sleep("10m")"#).await;
     put(&cluster.client(follower), "k", "v").await;
     let (requests, receiver) = tokio::sync::mpsc::channel(1);
     let stream = tokio_stream::wrappers::ReceiverStream::new(receiver);
-    let _responses = tokio::spawn(async move { slow.lease().lease_keep_alive(stream).await });
+    let mut leases = slow.lease();
+    let _responses = tokio::spawn(async move { leases.lease_keep_alive(stream).await });
     let renewed = async || {
         let metrics = crate::http_get(cluster.member(leader).endpoint(), "/metrics").await;
         let mut values = metrics
@@ -577,15 +574,16 @@ async fn a_stream_goes_on_renewing_behind_a_renewal_that_waits() {
             .filter_map(|it| it.strip_prefix("etcd_debugging_lease_renewed_total "));
         values.next().and_then(|it| it.parse::<usize>().ok())
     };
-    // The first lease does not exist. Each later renewal arrives alone.
-    for (count, id) in [2].into_iter().chain([1; 40]).enumerate() {
+    // The first lease does not exist. A round trip on the same connection separates the later renewals.
+    for id in [2].into_iter().chain([1; 40]) {
         let request = pb::LeaseKeepAliveRequest { id };
         requests.send(request).await.expect("an open stream");
-        eventually("the lease is renewed", WAIT_TIMEOUT, async || {
-            renewed().await.filter(|it| *it == count)
-        })
-        .await;
+        calls::range(&slow, requests::serializable_get("k")).await;
     }
+    wait_until("each renewal has taken effect", async || {
+        renewed().await == Some(40)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
