@@ -51,13 +51,28 @@ impl ClusterService {
     async fn promote(&self, id: u64) -> Result<Vec<Member>, Status> {
         let node = &self.member.node;
         let deadline = tokio::time::Instant::now() + node.config().request_timeout();
+        let votes = || (node.published().cluster().voters()).any(|it| it.id == MemberId(id));
+        let (has_voted_before, mut is_repetition) = (votes(), false);
         while tokio::time::Instant::now() < deadline {
-            match node.promote_member(MemberId(id)).await {
-                Err(Error::NotLeader) => {}
-                other => return other.map_err(|error| refused(&error)),
-            }
-            if let Some(answer) = ask_leader_to_promote(node, id).await {
-                return answer;
+            let answer = match node.promote_member(MemberId(id)).await {
+                Err(Error::NotLeader) => ask_leader_to_promote(node, id).await,
+                other => Some(other.map_err(|error| refused(&error))),
+            };
+            match answer {
+                // An attempt without an answer may have taken effect, and is then the reason for this refusal.
+                Some(Err(refusal)) if is_repetition && !has_voted_before => {
+                    node.linearizable().await.map_err(|error| refused(&error))?;
+                    let members = Vec::from_iter(
+                        node.published()
+                            .cluster()
+                            .members
+                            .values()
+                            .map(Member::from),
+                    );
+                    return votes().then_some(members).ok_or(refusal);
+                }
+                Some(answer) => return answer,
+                None => is_repetition = true,
             }
             // There is no leader, or it did not respond: try again after a tick.
             tokio::time::sleep(node.config().tick).await;

@@ -215,3 +215,15 @@ async fn other_calls_run_between_the_pieces() {
     }
     assert!(turns >= 5, "{turns}");
 }
+
+#[test]
+fn the_failure_of_an_executed_write_does_not_say_that_nothing_was_executed() {
+    let compacted = || Status::out_of_range("required revision has been compacted");
+    assert_eq!(
+        Effect::None.failure(compacted()).code(),
+        tonic::Code::OutOfRange
+    );
+    let written = Effect::Written.failure(compacted());
+    assert_eq!(written.code(), tonic::Code::Unavailable);
+    assert!(written.message().contains("was executed"));
+}
