@@ -66,6 +66,8 @@ pub(super) struct Priorities {
     yields_until: usize,
     /// The tick until which this member states the priority 0 and campaigns late, because it has failed a trial.
     demoted_until: usize,
+    /// The tick until which this member leads in spite of the priority 0, because it has asked for that to change the membership.
+    stays_until: usize,
     /// By member: the tick at which its earlier transfers are forgotten.
     debts: BTreeMap<MemberId, usize>,
 }
@@ -85,6 +87,11 @@ impl<R> RaftStage<R> {
     pub(super) fn yield_leadership(&mut self) {
         self.priorities.yields_until = self.priorities.now + self.steady_ticks();
         self.priorities.end_trial();
+    }
+
+    /// Keeps this member from handing over the leadership that it asks for. It would only ask again.
+    pub(super) fn keep_requested_leadership(&mut self) {
+        self.priorities.stays_until = self.priorities.now + self.transfer_interval();
     }
 
     /// Keeps other leaders from handing over to this member until its next trial has ended.
@@ -329,7 +336,8 @@ impl<R> RaftStage<R> {
                     .any(|(of, it)| of == *id && it.matched >= state.committed[1].max(LogIndex(1))),
             );
         }
-        if self.params.priority != 0 || self.is_transferring() {
+        let stays = state.now < state.stays_until;
+        if self.params.priority != 0 || stays || self.is_transferring() {
             return;
         }
         // The last leader may be stopping or flapping, and so may a member that arrives later. One of etcd does not ask by itself.

@@ -54,6 +54,19 @@ async fn all_agree_on_the_voters_after_two_rejoins(kinds: &[ServerKind]) {
 }
 
 #[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_member_with_the_priority_0_leads_until_the_rejoin_is_done() {
+    let _shared = beside_others().await;
+    let builder = Cluster::builder().kinds(&[Ferrite, Etcd, Etcd, Ferrite]);
+    let builder = builder.extra_args_of(Ferrite, &["--auto-rejoin", "--leader-priority=0"]);
+    let cluster = builder.start().await;
+    fill(&cluster.client(0)).await;
+    cluster.wait_healthy().await;
+    rejoins_under(&cluster, 1, 3).await;
+    assert_eq!(cluster.leader().await, 0);
+}
+
+#[tokio::test]
 #[ignore = "needs ETCD_35_DIR"]
 async fn two_members_rejoin_beside_etcd_3_5() {
     all_agree_on_the_voters_after_two_rejoins(&[Ferrite, Ferrite, Etcd35]).await;
