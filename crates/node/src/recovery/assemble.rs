@@ -1,6 +1,7 @@
 //! Builds the four stages of a recovered member and sets their parameters, both for the threads of a running process
 //! and for the simulator.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -8,7 +9,8 @@ use ferrite_proto::{LogIndex, MemberId};
 use ferrite_raft::{NO_LIMIT, RawNode, ReadOnlyOption};
 use parking_lot::Mutex;
 
-use super::{StartError, downgrade::needs_snapshot, recover::Recovered};
+use super::recover::{Recovered, with_later_changes};
+use super::{StartError, downgrade::needs_snapshot};
 use crate::config::Config;
 use crate::memory::Share;
 use crate::stage::apply::{ApplyStage, Params as ApplyParams};
@@ -66,6 +68,7 @@ pub fn assemble<R>(
         .snap_dir(&config.snap_dir())
         .with_metrics(Arc::clone(&config.metrics));
     let owes_snapshot = needs_snapshot(recovered.applier.cluster(), recovered.storage.log());
+    let removed = removed_before_start(&recovered);
     let core = RawNode::new(
         raft_config(config, member_id, applied, seed),
         recovered.storage,
@@ -95,6 +98,7 @@ pub fn assemble<R>(
         recovered.applier.cluster(),
         config.join.as_ref().map(|_| &*config.peer_urls),
     );
+    raft.ignore_members(removed);
     raft.set_replaced(config.presence.join.lock().is_replaced());
     let log = LogStage::new(
         recovered.wal,
@@ -190,6 +194,18 @@ fn raft_config(
         step_down_on_removal: false,
         seed: id.0 ^ seed.rotate_left(32),
     }
+}
+
+/// The members whose removal is committed in the log, and missing in the database.
+fn removed_before_start(recovered: &Recovered) -> BTreeSet<MemberId> {
+    let (log, cluster) = (recovered.storage.log(), recovered.applier.cluster());
+    let committed = log.partition_point(|entry| entry.index <= recovered.hard_state.commit);
+    let later = with_later_changes(
+        cluster,
+        &log[..committed],
+        recovered.applier.progress().index,
+    );
+    &later.removed - &cluster.removed
 }
 
 #[cfg(test)]

@@ -140,7 +140,7 @@ pub enum StartError {
     },
     /// `--force-new-cluster` was used on the data directory of a member that cannot become leader.
     #[error(
-        "--force-new-cluster: member {id:x} is {what} and cannot form a cluster: use the data directory of a voting member"
+        "--force-new-cluster: member {id:x} is {what} and cannot form a cluster: use the data directory of a voting member, or run etcdutl recover on this one"
     )]
     CannotLead {
         /// ID of the member.

@@ -23,7 +23,7 @@ pub(super) fn force_new_cluster(
     let what = match newest.member(member_id) {
         Some(member) if member.is_learner => Some("a learner"),
         Some(_) => None,
-        None => Some("no member of the cluster in its data directory"),
+        None => Some("no member of the cluster at the end of its log"),
     };
     if let Some(what) = what {
         return Err(StartError::CannotLead {

@@ -752,7 +752,11 @@ pub(crate) fn membership_from_log(
 }
 
 /// The membership after all changes that the log holds beyond the applied index.
-fn with_later_changes(cluster: &Cluster, entries: &[Entry], applied: LogIndex) -> Cluster {
+pub(super) fn with_later_changes(
+    cluster: &Cluster,
+    entries: &[Entry],
+    applied: LogIndex,
+) -> Cluster {
     let mut newest = cluster.clone();
     for entry in entries.iter().filter(|entry| entry.index > applied) {
         if entry.entry_type == EntryType::EntryConfChange as i32

@@ -8,7 +8,7 @@
 //! Every commit waits for the term in which this member has learned of it. A start takes all entries in the database for
 //! committed. Under an older term, the member would take a late append of that term for proof of a damaged log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::Cluster;
@@ -57,6 +57,12 @@ impl LoggedChanges {
 }
 
 impl<R> RaftStage<R> {
+    /// Drops the messages of members whose removal a start has found in the log. The transport refuses them only once that is applied.
+    /// The entries of `--force-new-cluster` have the term of the old leader, so its later appends would fit behind them.
+    pub fn ignore_members(&mut self, removed: BTreeSet<MemberId>) {
+        self.ignored = removed;
+    }
+
     /// Tells the core the last index that may take effect.
     pub(super) fn limit_commit(&mut self) {
         let stored = self.raw.storage().hard_state();

@@ -19,7 +19,7 @@ mod unconfirmed;
 mod unsent;
 mod witness;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -308,6 +308,7 @@ pub struct RaftStage<R> {
     unsent_reads: Vec<R>,
     rounds: VecDeque<ReadRound<R>>,
     read_context: u64,
+    ignored: BTreeSet<MemberId>,
     is_replaced: bool,
     fault_told: bool,
 }
@@ -346,6 +347,7 @@ impl<R> RaftStage<R> {
             unsent_reads: Vec::new(),
             rounds: VecDeque::new(),
             read_context,
+            ignored: BTreeSet::new(),
             is_replaced: false,
             fault_told: false,
         }
@@ -452,6 +454,7 @@ impl<R> RaftStage<R> {
 
     fn handle_input(&mut self, input: Input<R>, effects: &mut Effects<R>) {
         match input {
+            Input::Peer(message) if self.ignored.contains(&message.from) => {}
             Input::Peer(message) if message.entries.iter().any(wire::is_emptied) => {
                 effects.rejected_messages.push(format!(
                     "{} from {:x}: its entries have no data, because the sender takes this member for a witness",

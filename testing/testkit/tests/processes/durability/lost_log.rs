@@ -9,6 +9,7 @@ use ferrite_testkit::{
     wait_until,
 };
 
+use crate::migration::outdated_members::recover;
 use crate::{beside_others, get, put};
 use ServerKind::{Etcd, Ferrite};
 
@@ -242,4 +243,48 @@ async fn a_learner_cannot_become_a_cluster_of_its_own() {
     voter.start_once_with(&force);
     voter.ready(WAIT_TIMEOUT).await;
     assert_eq!(get(&client, KEY).await.as_deref(), Some("yes"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_whose_log_has_its_own_removal_is_told_how_to_become_a_cluster_of_its_own() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().members(2).election_ms(ELECTION_MS);
+    let cluster = builder
+        .extra_args(&["--strict-reconfig-check=false"])
+        .start()
+        .await;
+    let leader = cluster.leader().await;
+    let (client, survivor) = (cluster.client(leader), cluster.member(leader));
+    put(&client, KEY, "yes").await;
+    let id = calls::status(&client).await.leader;
+    cluster.member(1 - leader).kill9();
+    let hasty = calls::client_with_timeout(survivor.endpoint(), Duration::from_secs(1));
+    assert!(calls::try_remove_member(&hasty, id).await.is_err());
+    survivor.kill9();
+    survivor.start_once_with(&["--force-new-cluster".to_owned()]);
+    ends_with(survivor, 1, "run etcdutl recover").await;
+    recover(survivor, &[]);
+    survivor.start();
+    survivor.ready(WAIT_TIMEOUT).await;
+    assert_eq!(get(&client, KEY).await.as_deref(), Some("yes"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_forced_member_takes_no_entry_of_its_old_leader_while_it_applies_the_removals() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().members(3).election_ms(ELECTION_MS);
+    let slow = r#"beforeApplyOneConfChange=sleep("500ms")"#;
+    let cluster = builder.variable("GOFAIL_FAILPOINTS", slow).start().await;
+    let leader = cluster.leader().await;
+    let forced = cluster.member((leader + 1) % 3);
+    put(&cluster.client(forced.index()), KEY, "yes").await;
+    forced.terminate().await;
+    // The forged entries take the place of two of these.
+    for key in ["old1", "old2", "old3", "old4"] {
+        put(&cluster.client(leader), key, "v").await;
+    }
+    forced.start_once_with(&["--force-new-cluster".to_owned()]);
+    forced.ready(WAIT_TIMEOUT).await;
+    assert_eq!(get(&cluster.client(forced.index()), "old4").await, None);
 }

@@ -6,5 +6,5 @@ mod held_cluster_version;
 pub mod mixed_cluster_faults;
 pub mod mixed_clusters;
 mod old_data_directories;
-mod outdated_members;
+pub mod outdated_members;
 mod takeover_command;

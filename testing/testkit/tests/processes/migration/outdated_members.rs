@@ -47,7 +47,7 @@ async fn assert_lists_voters(cluster: &Cluster, index: usize, count: usize) {
 }
 
 /// Runs `etcdutl recover` for a stopped member. Returns what it prints.
-fn recover(member: &Member, flags: &[&str]) -> Value {
+pub fn recover(member: &Member, flags: &[&str]) -> Value {
     let output = Command::new(ferrite_program("etcdutl"))
         .args(["recover", "-w", "json", "--data-dir"])
         .arg(member.data_dir())
