@@ -914,6 +914,19 @@ mod tests {
     }
 
     #[test]
+    fn a_member_whose_requests_for_the_leadership_fail_asks_three_times_and_then_once_a_minute() {
+        let mut stage = member(MemberId(1));
+        let asks = |_: &usize| {
+            let request = Input::TransferLeader(MemberId(1));
+            let sent = stage
+                .step([from_leader(MemberId(3), Term(2)), TICK, request])
+                .send;
+            (sent.iter()).any(|it| it.msg_type() == MessageType::MsgTransferLeader)
+        };
+        assert_eq!(Vec::from_iter((0..1_000).filter(asks)), [0, 10, 20, 620]);
+    }
+
+    #[test]
     fn only_a_returned_proposal_whose_client_waits_is_repeated() {
         let mut stage = member(MemberId(1));
         stage.step([from_leader(MemberId(3), Term(2))]);
