@@ -308,10 +308,8 @@ async fn a_learner_is_promoted_through_a_follower_in_a_mixed_cluster() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs failpoints"]
-async fn a_promotion_succeeds_although_its_leader_hands_over_before_it_has_applied_it() {
-    let _turn = beside_others().await;
+/// The leader has committed a promotion, and has not applied it. It then hands over or is killed. A killed one was asked through a follower.
+async fn promotion_outlives_its_leader(is_killed: bool) {
     let cluster = with_failpoints(3).election_ms(STABLE_ELECTION_MS).build();
     found(&cluster, 2).await;
     cluster.move_leader(0).await;
@@ -324,7 +322,7 @@ async fn a_promotion_succeeds_although_its_leader_hands_over_before_it_has_appli
     let address = failpoints::address(cluster.member(0)).await;
     failpoints::set(&address, "beforeApplyOneConfChange", r#"1*sleep("3s")"#);
 
-    let client = patient(&cluster, 0);
+    let client = patient(&cluster, usize::from(is_killed));
     let promotion = eventually("the learner is in sync", WAIT_TIMEOUT, async || {
         let answer = client
             .cluster()
@@ -339,6 +337,9 @@ async fn a_promotion_succeeds_although_its_leader_hands_over_before_it_has_appli
             members.iter().all(|it| !it.is_learner).then_some(())
         })
         .await;
+        if is_killed {
+            return cluster.member(0).kill9();
+        }
         let _maybe_late = client
             .maintenance()
             .move_leader(pb::MoveLeaderRequest { target_id })
@@ -346,6 +347,15 @@ async fn a_promotion_succeeds_although_its_leader_hands_over_before_it_has_appli
     };
     let (answer, ()) = tokio::join!(promotion, handover);
     answer.expect("the promotion");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_promotion_succeeds_although_its_leader_is_replaced_before_it_has_applied_it() {
+    let _turn = beside_others().await;
+    for is_killed in [false, true] {
+        promotion_outlives_its_leader(is_killed).await;
+    }
 }
 
 /// etcd 3.6 lists a learner as a voter after an update that states no role. It would refuse to apply the promotion, and count a
