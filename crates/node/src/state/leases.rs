@@ -161,13 +161,20 @@ impl LeaseManager {
             // undo renewals.
             LeaseChange::FirstCommitInTerm(term) if state.expiry.term() == Some(term) => {}
             LeaseChange::FirstCommitInTerm(term) | LeaseChange::Skipped(term) => {
-                state.checkpointed.clear();
+                // Within a term, a checkpoint may be older than a renewal. So a repair gives each lease its whole TTL.
+                let is_new_term = state.expiry.term() != Some(term);
+                if is_new_term {
+                    state.checkpointed.clear();
+                }
                 if self.leads_in(Some(term)) {
                     let leases: Vec<(i64, i64)> = self
                         .view
                         .all()
                         .into_iter()
-                        .map(|(id, lives)| (id, lives.remaining_ttl_seconds()))
+                        .map(|(id, lives)| match is_new_term {
+                            true => (id, lives.remaining_ttl_seconds()),
+                            false => (id, lives.ttl_seconds),
+                        })
                         .collect();
                     let timeout = self.election_timeout;
                     if self.status.is_early() {
@@ -356,5 +363,43 @@ impl LeaseManager {
             .chain(note)
             .min()
             .and_then(|due| self.origin.checked_add(due))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::database::disk::Disk;
+    use crate::state::status::Leadership;
+
+    #[test]
+    fn a_checkpoint_shortens_a_lease_in_a_new_term_and_not_after_a_repair() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let config = crate::config::tests::alone(directory.path());
+        std::fs::create_dir_all(config.snap_dir()).expect("the directories");
+        let recovered = crate::recovery::recover::recover_on(&Disk::real(), &config, None)
+            .expect("a new member");
+        let (applier, now) = (&recovered.applier, Instant::now());
+        let mut lessor = ferrite_lease::Lessor::load(applier.backend(), 1).expect("no leases");
+        lessor.grant(1, 600, applier.backend());
+        lessor.checkpoint(1, 20, true, applier.backend());
+        let status = Arc::new(Status::new(now));
+        let leadership = Leadership {
+            is_leader: true,
+            term: Term(2),
+            ..Leadership::default()
+        };
+        status.publish(&leadership, now);
+        let applied = Arc::new(AppliedState::new(applier));
+        let leases = LeaseManager::new(lessor.view(), applied, status, &config, now);
+        // Both also extend the lease by the election timeout.
+        for (change, seconds) in [
+            (LeaseChange::FirstCommitInTerm(Term(2)), 21),
+            (LeaseChange::Skipped(Term(2)), 601),
+        ] {
+            leases.follow(change, now);
+            let lives = leases.time_to_live(1, false, now).expect("a leader");
+            assert_eq!(lives.expect("the lease").remaining_seconds, seconds);
+        }
     }
 }
