@@ -416,3 +416,135 @@ async fn etcd_3_6_counts_a_learner_that_it_has_updated_before_the_promotion() {
     })
     .await;
 }
+
+/// CL-06, CL-08.
+async fn updated(kind: ServerKind) {
+    let cluster = Cluster::builder().kinds(&[kind]).start().await;
+    let client = cluster.client(0);
+    put(&client, "k", "v").await;
+    let update = async |id: u64, urls: &[&str]| {
+        let request = pb::MemberUpdateRequest {
+            id,
+            peer_urls: urls.iter().map(|url| (*url).to_owned()).collect(),
+        };
+        // etcd never answers a membership change that comes too soon after another (CL-11).
+        let answer = eventually("an update is answered", WAIT_TIMEOUT, async || {
+            let call = async { client.cluster().member_update(request.clone()).await };
+            tokio::time::timeout(Duration::from_secs(4), call)
+                .await
+                .ok()
+        })
+        .await;
+        let answer = answer.map_err(|status| error_text(&status))?.into_inner();
+        assert_eq!(answer.header.expect("a header").revision, 0, "{kind:?}");
+        Ok::<_, String>(answer.members)
+    };
+    let id = listed(&client).await[0].id;
+    let urls = ["no URL at all", ":::", "ftp://x"];
+    let members = update(id, &urls)
+        .await
+        .expect("syntax is the client's duty");
+    assert_eq!(members[0].peer_urls, urls, "{kind:?}");
+    assert_eq!(listed(&client).await, members, "{kind:?}");
+    let own = cluster.member(0).peer_url().to_owned();
+    update(id, &[&own]).await.expect("the old one again");
+    let unknown = update(404, &["http://127.0.0.1:1"]).await;
+    assert_eq!(
+        unknown,
+        Err("etcdserver: member not found".to_owned()),
+        "{kind:?}"
+    );
+
+    let header = |header: Option<pb::ResponseHeader>| header.expect("a header").revision;
+    let request = requests::add_learner("http://127.0.0.1:1");
+    let added = client
+        .cluster()
+        .member_add(request)
+        .await
+        .expect("a learner");
+    let added = added.into_inner();
+    let id = added.member.expect("the new one").id;
+    let removal = pb::MemberRemoveRequest { id };
+    let removed = eventually("it may go again", WAIT_TIMEOUT, async || {
+        // etcd never answers a membership change that comes too soon after another (CL-11).
+        let call = async { client.cluster().member_remove(removal).await };
+        tokio::time::timeout(Duration::from_secs(4), call)
+            .await
+            .ok()?
+            .ok()
+    })
+    .await;
+    let list = calls::try_linearizable_members(&client)
+        .await
+        .expect("a list");
+    assert_eq!(
+        [
+            header(added.header),
+            header(removed.into_inner().header),
+            header(list.into_inner().header)
+        ],
+        [0; 3],
+        "{kind:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn member_update_accepts_invalid_urls_and_returns_no_revision() {
+    let _turn = beside_others().await;
+    updated(ServerKind::Ferrite).await;
+    updated(ServerKind::Etcd).await;
+}
+
+/// When a member gets an invalid peer URL, the other members of an etcd cluster end at once. Ferrite's continue,
+/// and reach the member again after the URL is corrected.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_invalid_peer_url_affects_only_its_member() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder()
+        .election_ms(STABLE_ELECTION_MS)
+        .members(3)
+        .start()
+        .await;
+    let leader = cluster.leader().await;
+    let client = cluster.client(leader);
+    let concerned = (leader + 1) % 3;
+    let id = id_of(&cluster, leader, concerned).await.expect("a member");
+    let update = async |url: &str| {
+        let peer_urls = Vec::from([url.to_owned()]);
+        let request = pb::MemberUpdateRequest { id, peer_urls };
+        client
+            .cluster()
+            .member_update(request)
+            .await
+            .expect("an update");
+    };
+    update("no URL at all").await;
+    for n in 0..20 {
+        put(&client, &format!("k{n}"), "v").await;
+    }
+    update(cluster.member(concerned).peer_url()).await;
+    cluster.wait_healthy().await;
+    cluster.hash_kv_all(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_member_gets_its_snapshot_although_the_leader_rarely_commits_its_database() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().members(2).extra_args(&[
+        "--backend-batch-interval=1h",
+        "--snapshot-count=10",
+        "--snapshot-catchup-entries=1",
+    ]);
+    let cluster = builder.build();
+    let live = &mut found(&cluster, 1).await;
+    for number in 0..50 {
+        put(&cluster.client(0), "key", &number.to_string()).await;
+    }
+    // A stop commits the database, so that the log can be shortened.
+    cluster.member(0).terminate().await;
+    found(&cluster, 1).await;
+    join(&cluster, live, 1).await;
+    put(&cluster.client(1), "key", "last").await;
+    assert!(cluster.member(1).log().contains("applied snapshot"));
+}
