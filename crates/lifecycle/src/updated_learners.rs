@@ -18,8 +18,8 @@ pub fn may_be_mistaken(cluster: &Cluster) -> bool {
     cluster.version.is_some_and(|it| it < KEEPS_LEARNERS_SINCE)
 }
 
-/// The change that must be the last one before the promotion of a learner, if it needs one. No other change may come between
-/// `cluster` and it.
+/// Returns the update that restores the role of a learner, if an older member may have lost that role. The caller must append the update
+/// directly after the last change in `cluster`, and the promotion directly after the update.
 pub fn before_promotion(cluster: &Cluster, id: MemberId) -> Option<ConfChange> {
     let learner = (cluster.member(id)).filter(|it| it.is_learner && may_be_mistaken(cluster))?;
     let member = Member {

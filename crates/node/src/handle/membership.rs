@@ -106,7 +106,7 @@ impl Node {
             self.linearizable().await?;
         }
         let cluster = self.published().cluster();
-        // A leader of etcd would promote it without restoring its role.
+        // A leader of etcd would promote an updated learner without restoring its role.
         if may_be_mistaken(&cluster) && cluster.member(id).is_some_and(|it| it.is_learner) {
             return Err(Error::LearnerUpdate);
         }

@@ -1,4 +1,4 @@
-//! The promotion of a learner: on request, or as a step of a rejoin or of `--join`.
+//! Promotes a learner on request, and restores its role on older members before any promotion.
 
 use ferrite_apply::{AppliedPosition, ApplyError, Response};
 use ferrite_lifecycle::rejoin::Change;

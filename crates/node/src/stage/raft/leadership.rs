@@ -81,10 +81,10 @@ impl<R> RaftStage<R> {
 
     /// Transfers the leadership to another member, or asks the leader for it.
     pub(super) fn transfer_to(&mut self, id: MemberId) {
-        if id == self.params.id && !self.admits_request() {
-            return;
-        }
         self.yield_leadership();
+        if id == self.params.id {
+            self.keep_requested_leadership();
+        }
         if !self.witnesses.ids.contains(&id) {
             self.raw.transfer_leader(id);
         }

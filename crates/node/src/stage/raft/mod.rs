@@ -308,6 +308,7 @@ pub struct RaftStage<R> {
     unsent_reads: Vec<R>,
     rounds: VecDeque<ReadRound<R>>,
     read_context: u64,
+    /// The members whose messages are dropped; see [`Self::ignore_members`].
     ignored: BTreeSet<MemberId>,
     is_replaced: bool,
     fault_told: bool,
@@ -911,19 +912,6 @@ mod tests {
             });
             assert_eq!(asked, Some(expected));
         }
-    }
-
-    #[test]
-    fn a_member_whose_requests_for_the_leadership_fail_asks_three_times_and_then_once_a_minute() {
-        let mut stage = member(MemberId(1));
-        let asks = |_: &usize| {
-            let request = Input::TransferLeader(MemberId(1));
-            let sent = stage
-                .step([from_leader(MemberId(3), Term(2)), TICK, request])
-                .send;
-            (sent.iter()).any(|it| it.msg_type() == MessageType::MsgTransferLeader)
-        };
-        assert_eq!(Vec::from_iter((0..1_000).filter(asks)), [0, 10, 20, 620]);
     }
 
     #[test]

@@ -66,10 +66,8 @@ pub(super) struct Priorities {
     yields_until: usize,
     /// The tick until which this member states the priority 0 and campaigns late, because it has failed a trial.
     demoted_until: usize,
-    /// The tick at which this member has last asked for the leadership to change the membership.
-    requested_at: Option<usize>,
-    /// The number of such requests since it has led.
-    requests: usize,
+    /// The tick until which this member leads in spite of the priority 0, because it has asked for that to change the membership.
+    stays_until: usize,
     /// By member: the tick at which its earlier transfers are forgotten.
     debts: BTreeMap<MemberId, usize>,
 }
@@ -91,24 +89,9 @@ impl<R> RaftStage<R> {
         self.priorities.end_trial();
     }
 
-    /// Whether this member has asked for the leadership within so many ticks, to change the membership.
-    fn has_requested_within(&self, ticks: usize) -> bool {
-        (self.priorities.requested_at).is_some_and(|at| self.priorities.now < at + ticks)
-    }
-
-    /// Counts such a request, unless it comes too soon after those that have failed. A leader of etcd takes no writes during each.
-    pub(super) fn admits_request(&mut self) -> bool {
-        let pause = match self.priorities.requests {
-            0 => 0,
-            1..TRANSFER_BURST => self.params.election_ticks,
-            _ => self.transfer_interval(),
-        };
-        let is_admitted = !self.has_requested_within(pause);
-        if is_admitted {
-            self.priorities.requested_at = Some(self.priorities.now);
-            self.priorities.requests += 1;
-        }
-        is_admitted
+    /// Keeps a member with the priority 0 from handing over the leadership that it asks for. Its rejoin would ask for it again.
+    pub(super) fn keep_requested_leadership(&mut self) {
+        self.priorities.stays_until = self.priorities.now + self.transfer_interval();
     }
 
     /// Keeps other leaders from handing over to this member until its next trial has ended.
@@ -353,9 +336,7 @@ impl<R> RaftStage<R> {
                     .any(|(of, it)| of == *id && it.matched >= state.committed[1].max(LogIndex(1))),
             );
         }
-        state.requests = 0;
-        // It would only ask again.
-        let stays = self.has_requested_within(self.transfer_interval());
+        let stays = state.now < state.stays_until;
         if self.params.priority != 0 || stays || self.is_transferring() {
             return;
         }
