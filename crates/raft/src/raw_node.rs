@@ -11,7 +11,7 @@ use crate::message::{
     self, LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, NONE, is_local_msg, is_local_target,
     is_response_msg, new_message,
 };
-use crate::raft::Raft;
+use crate::raft::{Campaign, Raft};
 use crate::ready::{Ready, SnapshotStatus, SoftState, StateRole};
 use crate::sizes;
 use crate::status::{BasicStatus, Status};
@@ -337,6 +337,14 @@ impl<S: Storage> RawNode<S> {
     #[must_use]
     pub fn log_fault(&self) -> Option<&Error> {
         self.raft.log_fault()
+    }
+
+    /// Makes the leader of `term` transfer the leadership to itself. If it cannot campaign at once, it stays a follower.
+    pub fn end_term(&mut self, term: Term) {
+        if self.is_leader() && self.raft.term == term {
+            self.raft.become_follower(term, NONE);
+            self.raft.hup(Campaign::Transfer);
+        }
     }
 
     /// Makes a leader a follower in the same term. It can lead again only after an election in a later term.

@@ -773,12 +773,13 @@ impl ApplyStage {
             ..found.cluster(before.id)
         };
         let (state, members) = (&self.publisher.state, Arc::new(cluster.clone()));
-        let (leases, has_skipped) = (&self.publisher.leases, self.has_skipped_entries());
+        if self.has_skipped_entries() {
+            // A leader has missed grants and revocations. New deadlines in the same term would revive leases whose expiry it has
+            // decided, so it sets them in a new term.
+            self.publisher.leases.end_term(progress.term);
+            effects.raft.push(RaftInput::EndTerm(progress.term));
+        }
         let publish = |alarms: &Alarms| {
-            if has_skipped {
-                // A leader has missed the grants in the skipped entries. Their deadlines must exist before a read can pass them.
-                leases.follow(LeaseChange::Skipped(progress.term), clock());
-            }
             state.set_cluster(members);
             state.set_alarms(alarms.clone());
             state.set_position(progress);

@@ -32,8 +32,6 @@ const REVOKE_BATCH_MAX: usize = 500;
 pub enum LeaseChange {
     /// The first entry of this term is applied.
     FirstCommitInTerm(Term),
-    /// A repair has skipped entries up to one of this term, and with them their grants.
-    Skipped(Term),
     /// A lease was granted.
     Granted {
         /// ID of the lease.
@@ -66,6 +64,8 @@ pub struct LeaseManager {
 
 struct State {
     expiry: Expiry,
+    /// The last term whose first entry was applied or skipped.
+    begun_term: Term,
     /// Clients that try to renew an expired lease, by lease ID. They try again when the lease is revoked or the
     /// leader changes.
     expired_waiters: BTreeMap<i64, Vec<oneshot::Sender<()>>>,
@@ -120,6 +120,7 @@ impl LeaseManager {
             origin: now,
             state: Mutex::new(State {
                 expiry: checkpoint_interval.map_or_else(Expiry::default, Expiry::with_checkpoints),
+                begun_term: Term::ZERO,
                 expired_waiters: BTreeMap::new(),
                 checkpointed: BTreeMap::new(),
             }),
@@ -159,22 +160,13 @@ impl LeaseManager {
         match change {
             // Raft also turns a refused change of the membership into an empty entry. Starting again from the checkpoints would
             // undo renewals.
-            LeaseChange::FirstCommitInTerm(term) if state.expiry.term() == Some(term) => {}
-            LeaseChange::FirstCommitInTerm(term) | LeaseChange::Skipped(term) => {
-                // Within a term, a checkpoint may be older than a renewal. So a repair gives each lease its whole TTL.
-                let is_new_term = state.expiry.term() != Some(term);
-                if is_new_term {
-                    state.checkpointed.clear();
-                }
+            LeaseChange::FirstCommitInTerm(term) if term <= state.begun_term => {}
+            LeaseChange::FirstCommitInTerm(term) => {
+                state.begun_term = term;
+                state.checkpointed.clear();
                 if self.leads_in(Some(term)) {
-                    let leases: Vec<(i64, i64)> = self
-                        .view
-                        .all()
-                        .into_iter()
-                        .map(|(id, lives)| match is_new_term {
-                            true => (id, lives.remaining_ttl_seconds()),
-                            false => (id, lives.ttl_seconds),
-                        })
+                    let leases: Vec<(i64, i64)> = (self.view.all().into_iter())
+                        .map(|(id, lives)| (id, lives.remaining_ttl_seconds()))
                         .collect();
                     let timeout = self.election_timeout;
                     if self.status.is_early() {
@@ -199,6 +191,14 @@ impl LeaseManager {
                 state.expired_waiters.remove(&id);
             }
         }
+    }
+
+    /// Drops every deadline until a later term, because a repair has skipped entries up to one of `term`.
+    pub(crate) fn end_term(&self, term: Term) {
+        let mut state = self.state.lock();
+        state.begun_term = term;
+        state.expiry.demote();
+        state.expired_waiters.clear();
     }
 
     pub(crate) fn stop(&self) {
@@ -373,7 +373,7 @@ mod tests {
     use crate::state::status::Leadership;
 
     #[test]
-    fn a_checkpoint_shortens_a_lease_in_a_new_term_and_not_after_a_repair() {
+    fn a_leader_that_has_skipped_entries_answers_for_no_lease_until_its_next_term() {
         let directory = tempfile::tempdir().expect("a directory");
         let config = crate::config::tests::alone(directory.path());
         std::fs::create_dir_all(config.snap_dir()).expect("the directories");
@@ -384,22 +384,25 @@ mod tests {
         lessor.grant(1, 600, applier.backend());
         lessor.checkpoint(1, 20, true, applier.backend());
         let status = Arc::new(Status::new(now));
-        let leadership = Leadership {
-            is_leader: true,
-            term: Term(2),
-            ..Leadership::default()
-        };
-        status.publish(&leadership, now);
         let applied = Arc::new(AppliedState::new(applier));
-        let leases = LeaseManager::new(lessor.view(), applied, status, &config, now);
-        // Both also extend the lease by the election timeout.
-        for (change, seconds) in [
-            (LeaseChange::FirstCommitInTerm(Term(2)), 21),
-            (LeaseChange::Skipped(Term(2)), 601),
-        ] {
-            leases.follow(change, now);
-            let lives = leases.time_to_live(1, false, now).expect("a leader");
-            assert_eq!(lives.expect("the lease").remaining_seconds, seconds);
-        }
+        let leases = LeaseManager::new(lessor.view(), applied, Arc::clone(&status), &config, now);
+        let after_empty_entry = |term| {
+            let leadership = Leadership {
+                is_leader: true,
+                term,
+                ..Leadership::default()
+            };
+            status.publish(&leadership, now);
+            leases.follow(LeaseChange::FirstCommitInTerm(term), now);
+            let lives = leases.time_to_live(1, false, now);
+            lives.map(|it| it.expect("the lease").remaining_seconds)
+        };
+        // A new term extends the checkpoint by the election timeout.
+        assert_eq!(after_empty_entry(Term(2)), Ok(21));
+        leases.end_term(Term(2));
+        assert_eq!(after_empty_entry(Term(2)), Err(Error::LeaderChanged));
+        let renewal = leases.try_renew(1, true, now);
+        assert!(matches!(renewal, RenewalOutcome::NotPrimary), "{renewal:?}");
+        assert_eq!(after_empty_entry(Term(3)), Ok(21));
     }
 }

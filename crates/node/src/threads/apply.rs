@@ -141,7 +141,7 @@ impl ApplyThread {
     fn count_leases(&self, changes: &[LeaseChange]) {
         for change in changes {
             match change {
-                LeaseChange::FirstCommitInTerm(_) | LeaseChange::Skipped(_) => {}
+                LeaseChange::FirstCommitInTerm(_) => {}
                 LeaseChange::Granted { ttl_seconds, .. } => {
                     self.links.metrics.lease_granted.inc();
                     let ttl = u64::try_from(*ttl_seconds).unwrap_or(0);

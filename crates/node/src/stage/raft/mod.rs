@@ -144,6 +144,8 @@ pub enum Input<R> {
     HandOver,
     /// The apply stage has skipped entries. They may hold any proposal, so none is safe to propose again.
     Skipped,
+    /// If this member leads in this term, it steps down and campaigns for the next one.
+    EndTerm(Term),
     /// A message to this member was lost.
     Unreachable(MemberId),
     /// The transport returns forwarded proposals of which no byte has left this process.
@@ -525,6 +527,7 @@ impl<R> RaftStage<R> {
             Input::Replaced(is_replaced) => self.set_replaced(is_replaced),
             Input::HandOver => self.hand_over(),
             Input::Skipped => self.unconfirmed.clear(),
+            Input::EndTerm(term) => self.raw.end_term(term),
             Input::Unreachable(id) => {
                 self.witnesses.note_unreachable(id);
                 self.raw.report_unreachable(id);
