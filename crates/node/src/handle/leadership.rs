@@ -3,12 +3,20 @@
 use std::time::Instant;
 
 use ferrite_proto::MemberId;
+use ferrite_proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
 
 use super::Node;
 use crate::channel::failpoint::failpoint_in_call;
 use crate::error::Error;
 use crate::stage::raft::Input;
 use crate::state::ids::hex;
+
+/// Why a member has not asked for the leadership.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this member must lead for the next step, but its writes take longer than the election timeout; check its disk and its links"
+)]
+pub struct TooSlowToLead;
 
 impl Node {
     /// Advances the election clock.
@@ -28,11 +36,21 @@ impl Node {
     }
 
     /// Asks the leader to transfer the leadership to this member.
-    pub(crate) fn ask_for_leadership(&self) {
-        self.0
-            .links
-            .raft
-            .push(Input::TransferLeader(self.0.member_id));
+    ///
+    /// A leader of etcd takes no writes during a transfer, and gives it up after an election timeout. So this member asks only
+    /// if a request that changes nothing has just crossed its links, its disk and its apply stage in that time.
+    pub(crate) async fn ask_for_leadership(&self) -> Result<(), TooSlowToLead> {
+        let list_alarms = InternalRaftRequest {
+            alarm: Some(AlarmRequest::default()),
+            ..InternalRaftRequest::default()
+        };
+        let started = Instant::now();
+        let outcome = self.propose(list_alarms).await;
+        if outcome.is_err() || started.elapsed() > self.config().election_timeout() {
+            return Err(TooSlowToLead);
+        }
+        (self.0.links.raft).push(Input::TransferLeader(self.0.member_id));
+        Ok(())
     }
 
     /// Transfers leadership to a member and waits until it leads. Without a deadline it waits as long as the caller

@@ -5,7 +5,7 @@ pub mod decision;
 mod expiry_observer;
 mod forward;
 pub mod history_filter;
-mod leadership;
+pub(crate) mod leadership;
 pub mod leases;
 mod maintenance;
 pub mod membership;

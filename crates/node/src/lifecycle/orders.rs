@@ -327,7 +327,7 @@ async fn relay(node: &Node, to: MemberId, task: Task) -> Result<(), OrderError> 
             Ok((StatusCode::OK, _)) => return Ok(()),
             Ok((StatusCode::CONFLICT, text)) => return Err(refused(text)),
             Ok((StatusCode::NOT_FOUND, _)) if is_for_leader => {
-                node.ask_for_leadership();
+                node.ask_for_leadership().await.map_err(unavailable)?;
                 unavailable("the program of the leader does not know this order")
             }
             Ok((_, text)) => unavailable(text),

@@ -10,6 +10,7 @@ use ferrite_proto::LogIndex;
 
 use super::observation::{Observation, await_witnesses, proposal_at};
 use super::questions;
+use crate::handle::leadership::TooSlowToLead;
 use crate::presence::Topic;
 use crate::{Error, Node};
 
@@ -25,6 +26,9 @@ pub enum RejoinError {
     /// A membership change has failed.
     #[error(transparent)]
     Failed(#[from] Error),
+    /// This member has not taken the leadership from another program.
+    #[error(transparent)]
+    TooSlow(#[from] TooSlowToLead),
     /// A leader with another program has not promoted this member.
     #[error("the leader has not promoted this member: {0}")]
     NotPromoted(String),
@@ -115,10 +119,10 @@ pub(super) async fn execute(
             Ok(true)
         }
         Step::Lead => {
+            node.ask_for_leadership().await?;
             tracing::info!(
                 "asking for the leadership, because the leader's program does not rejoin a member safely"
             );
-            node.ask_for_leadership();
             Err(Refusal::NotLeader.into())
         }
         Step::AskForPromotion(urls) => {

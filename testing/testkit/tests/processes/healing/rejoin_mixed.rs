@@ -1,11 +1,13 @@
 //! Rejoins beside etcd and Ferrite 0.2.0.
 
+use std::time::Duration;
+
 use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite, Ferrite02};
 use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls, eventually};
 
 use super::rejoin::{id_of, votes_again, wipe};
 use super::{fill, serves_all};
-use crate::beside_others;
+use crate::{beside_others, put};
 
 async fn mixed(kinds: &[ServerKind]) -> Cluster {
     let builder = Cluster::builder()
@@ -64,6 +66,33 @@ async fn a_member_with_the_priority_0_leads_until_the_rejoin_is_done() {
     cluster.wait_healthy().await;
     rejoins_under(&cluster, 1, 3).await;
     assert_eq!(cluster.leader().await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_member_with_a_slow_disk_does_not_ask_etcd_for_the_leadership() {
+    let _shared = beside_others().await;
+    let builder = Cluster::builder().kinds(&[Ferrite, Etcd, Etcd, Etcd, Ferrite]);
+    let builder = builder
+        .extra_args_of(Ferrite, &["--auto-rejoin"])
+        .election_ms(1_000);
+    let cluster = builder.sync_time(Duration::ZERO).start().await;
+    fill(&cluster.client(0)).await;
+    cluster.move_leader(1).await;
+    let (slow, lost, client) = (cluster.member(0), cluster.member(4), cluster.client(1));
+    let lost_id = id_of(&cluster, 1, 4).await;
+    slow.set_sync_time(Duration::from_millis(1_200));
+    wipe(lost);
+    lost.start();
+    eventually("the member names its wait", WAIT_TIMEOUT, async || {
+        put(&client, "meanwhile", "v").await;
+        lost.log_contains("longer than the election timeout")
+            .then_some(())
+    })
+    .await;
+    assert!(!slow.log_contains("asking for the leadership"));
+    slow.set_sync_time(Duration::ZERO);
+    votes_again(&cluster, 4, lost_id).await;
 }
 
 #[tokio::test]
