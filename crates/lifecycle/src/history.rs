@@ -7,7 +7,7 @@
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, Member};
-use ferrite_proto::{MemberId, Revision};
+use ferrite_proto::{LogIndex, MemberId, Revision};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
@@ -20,19 +20,41 @@ pub struct History {
     /// The revision of the store before the first entry. See [`origin_of`].
     pub origin: Option<i64>,
     /// The digest of the first entry that publishes a member, or [`History::UNSEEN`]. That entry has a unique request ID.
+    /// `--force-new-cluster` replaces it; see [`History::forked`].
     pub mark: Option<u64>,
+    /// The mark before the first `--force-new-cluster`.
+    #[serde(rename = "firstMark", default, skip_serializing_if = "Option::is_none")]
+    pub first_mark: Option<u64>,
 }
 
 impl History {
     /// The mark of a history whose beginning no member has seen, because another program ran it.
     pub const UNSEEN: u64 = 0;
 
-    /// Whether the two are proved to be different histories.
+    /// Whether the two are proved to have different beginnings.
     pub fn contradicts(self, other: History) -> bool {
-        let origins = self.origin.zip(other.origin);
-        let marks = self.mark.zip(other.mark);
-        (origins.is_some_and(|(a, b)| a != b) || marks.is_some_and(|(a, b)| a != b))
-            && !injected_bug!("histories-are-mixed")
+        // A member of Ferrite 0.3.0 takes the mark of a fork without its first mark.
+        let marks_differ =
+            differ(self.mark, other.mark) && differ(self.beginning_mark(), other.beginning_mark());
+        (differ(self.origin, other.origin) || marks_differ) && !injected_bug!("histories-are-mixed")
+    }
+
+    /// The mark that all forks of this history had at their beginning.
+    fn beginning_mark(self) -> Option<u64> {
+        self.first_mark.or(self.mark)
+    }
+
+    /// The history of the cluster that `--force-new-cluster` makes of a member whose log ends at `index`.
+    ///
+    /// That member removes the others, but cannot remove those that have joined in its absence. The new mark keeps them out.
+    #[must_use]
+    pub fn forked(self, id: MemberId, index: LogIndex) -> History {
+        let fork = |mark| digest([mark, id.0, index.0].map(u64::to_be_bytes).as_flattened());
+        History {
+            origin: self.origin,
+            mark: self.mark.map(fork),
+            first_mark: self.beginning_mark(),
+        }
     }
 
     /// Whether the history begins with a restore.
@@ -48,11 +70,24 @@ impl History {
     /// Takes the unknown values from another member of the same history.
     #[must_use]
     pub fn completed_by(self, other: History) -> History {
+        let marked = if self.mark.is_some() { self } else { other };
         History {
             origin: self.origin.or(other.origin),
-            mark: self.mark.or(other.mark),
+            ..marked
         }
     }
+}
+
+/// Whether both values are known, and differ.
+fn differ<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
+    one.zip(other).is_some_and(|(one, other)| one != other)
+}
+
+/// A mark for these bytes. It is never [`History::UNSEEN`].
+fn digest(data: &[u8]) -> u64 {
+    let digest = Sha1::digest(data);
+    let first = digest.iter().take(size_of::<u64>());
+    first.fold(0, |mark, byte| mark << 8 | u64::from(*byte)) | 1
 }
 
 /// The origin of a log that begins with this revision. A snapshot can have users or leases without any key.
@@ -88,11 +123,7 @@ pub fn mark_of(own_id: MemberId, before: &Cluster, after: &Cluster, data: &[u8])
     // All members that have published themselves may have been removed since. Before the first entry that publishes, only
     // `--force-new-cluster` removes members, and it leaves one.
     let is_first = !has_begun(before) && (before.removed.is_empty() || before.members.len() == 1);
-    (is_first && has_begun(after) && before.member(own_id).is_some()).then(|| {
-        let digest = Sha1::digest(data);
-        let first = digest.iter().take(size_of::<u64>());
-        first.fold(0, |mark, byte| mark << 8 | u64::from(*byte)) | 1
-    })
+    (is_first && has_begun(after) && before.member(own_id).is_some()).then(|| digest(data))
 }
 
 /// What a member tells another one with each request.
@@ -155,7 +186,13 @@ pub fn judge(
         && cluster.members.len() == 1
         && cluster.removed.is_empty()
         && cluster.member(sender).is_none();
+    // The members that a fork has removed are admitted, and learn of their removal.
+    let is_of_other_fork = own.history.first_mark.is_some()
+        && differ(own.history.mark, other.history.mark)
+        && cluster.member(sender).is_none()
+        && !cluster.is_removed(sender);
     match differs {
+        false if is_of_other_fork => Verdict::Refuse,
         false => Verdict::Admit,
         true if is_newer(own, other) && !own.history.is_restored() => Verdict::LogIsLost,
         true if is_alone_by_bootstrap && other.leads && other.knows_receiver => {

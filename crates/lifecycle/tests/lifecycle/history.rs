@@ -1,8 +1,8 @@
-//! Which entry defines the mark of a history.
+//! Which entry defines the mark of a history, and which members a fork admits.
 
-use ferrite_lifecycle::history::mark_of;
+use ferrite_lifecycle::history::{History, Introduction, Verdict, judge, mark_of};
 use ferrite_membership::{Cluster, Member};
-use ferrite_proto::MemberId;
+use ferrite_proto::{LogIndex, MemberId};
 
 /// Whether member 1 takes a mark from its own publication, if none of these members has published itself.
 fn defines_mark(members: &[u64], removed: &[u64]) -> bool {
@@ -26,4 +26,42 @@ fn a_history_gets_no_second_mark_after_its_published_members_were_removed() {
         "--force-new-cluster after a restore"
     );
     assert!(!defines_mark(&[1, 2], &[3]));
+}
+
+#[test]
+fn a_fork_refuses_only_the_members_of_other_forks_that_it_does_not_know() {
+    let old = History {
+        origin: Some(1),
+        mark: Some(7),
+        first_mark: None,
+    };
+    let fork = old.forked(MemberId(1), LogIndex(20));
+    let mut cluster = Cluster::from_members(
+        7,
+        [Member {
+            id: MemberId(1),
+            ..Member::default()
+        }],
+    );
+    cluster.removed.insert(MemberId(2));
+    let of = |history| Introduction {
+        history,
+        ..Introduction::default()
+    };
+    let in_version_0_3 = History {
+        first_mark: None,
+        ..fork
+    };
+    for (sender, history, expected) in [
+        (2, old, Verdict::Admit),
+        (3, old, Verdict::Refuse),
+        (3, old.forked(MemberId(2), LogIndex(20)), Verdict::Refuse),
+        (3, History::default().completed_by(fork), Verdict::Admit),
+        (3, in_version_0_3, Verdict::Admit),
+        (3, History::default(), Verdict::Admit),
+    ] {
+        let verdict = judge(of(fork), &cluster, MemberId(sender), of(history));
+        assert_eq!(verdict, expected, "member {sender} with {history:?}");
+    }
+    assert!(!fork.forked(MemberId(1), LogIndex(30)).contradicts(old));
 }

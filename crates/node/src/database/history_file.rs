@@ -11,7 +11,7 @@ use ferrite_lifecycle::directory::{self, Identity};
 use ferrite_lifecycle::history::{History, mark_of};
 use ferrite_membership::Cluster;
 use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
-use ferrite_proto::Term;
+use ferrite_proto::{LogIndex, Term};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -190,15 +190,28 @@ impl HistoryFile {
     pub fn note_change(&self, before: &Cluster, after: &Cluster, data: &[u8]) {
         let mark = mark_of(self.identity().member_id, before, after, data);
         if self.sees_beginning && mark.is_some() {
-            self.complete(History { origin: None, mark });
+            self.complete(History {
+                mark,
+                ..History::default()
+            });
         }
     }
 
     /// Takes the unknown parts of the history from `known`, and saves the file if it differs. This blocks.
     pub fn complete(&self, known: History) {
+        self.update(|history| history.completed_by(known));
+    }
+
+    /// Records that `--force-new-cluster` has ended the log at `index`. This blocks.
+    pub(crate) fn fork(&self, index: LogIndex) {
+        let id = self.identity().member_id;
+        self.update(|history| history.forked(id, index));
+    }
+
+    fn update(&self, change: impl FnOnce(History) -> History) {
         let mut saved = self.saved.lock();
         let mut record = *self.record.lock();
-        record.identity.history = record.identity.history.completed_by(known);
+        record.identity.history = change(record.identity.history);
         if *saved != [Some(record)] {
             let written = self.check_in_place(&saved).and_then(|()| {
                 if !saved.contains(&Some(record)) {

@@ -178,7 +178,10 @@ pub async fn ask_one(
     };
     Ok(Answer::Running(Box::new(Running {
         cluster,
-        history: History { origin, mark: None },
+        history: History {
+            origin,
+            ..History::default()
+        },
         is_untouched: origin.is_some(),
         program,
         joiner: None,

@@ -633,6 +633,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
     received::discard_others(&mut wal, &snaps, &record, &applier)?;
     if let Some(forged) = forged {
         wal.save(Some(&recovered.hard_state), &forged, true)?;
+        history.fork(recovered.hard_state.commit);
     }
     Ok(Recovered {
         history,

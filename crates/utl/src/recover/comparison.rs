@@ -163,7 +163,10 @@ mod tests {
         let survivors = logs.iter().map(|&(last_term, last_index, mark)| Facts {
             data_dir: format!("{last_term}/{last_index}"),
             cluster_id: String::new(),
-            history: History { origin: None, mark },
+            history: History {
+                mark,
+                ..History::default()
+            },
             member: (&Member::default()).into(),
             last_term: Term(last_term),
             last_index: LogIndex(last_index),

@@ -9,6 +9,7 @@ use ferrite_testkit::{
     wait_until,
 };
 
+use crate::healing::rejoin::wipe;
 use crate::migration::outdated_members::recover;
 use crate::{beside_others, get, put};
 use ServerKind::{Etcd, Ferrite};
@@ -287,4 +288,43 @@ async fn a_forced_member_takes_no_entry_of_its_old_leader_while_it_applies_the_r
     forced.start_once_with(&["--force-new-cluster".to_owned()]);
     forced.ready(WAIT_TIMEOUT).await;
     assert_eq!(get(&cluster.client(forced.index()), "old4").await, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_member_obeys_no_leader_that_has_joined_in_its_absence() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder()
+        .members(5)
+        .extra_args(&["--auto-rejoin"])
+        .start()
+        .await;
+    let (forced, client) = (cluster.member(0), cluster.client(0));
+    put(&client, KEY, "old").await;
+    forced.terminate().await;
+    // Three members get IDs that the first one does not know, so they keep their quorum.
+    for index in 1..4 {
+        let lost = id_of(&cluster.client(4), cluster.member(index)).await;
+        wipe(cluster.member(index));
+        cluster.member(index).start();
+        cluster
+            .member(index)
+            .await_log("has rejoined the cluster")
+            .await;
+        assert_ne!(
+            id_of(&cluster.client(index), cluster.member(index)).await,
+            lost
+        );
+    }
+    cluster.member(4).terminate().await;
+    cluster.move_leader(1).await;
+    forced.start_once_with(&["--force-new-cluster".to_owned()]);
+    forced.ready(WAIT_TIMEOUT).await;
+    put(&client, KEY, "forced").await;
+    forced.kill9();
+    forced.start();
+    forced
+        .await_log("the same cluster ID and another history")
+        .await;
+    assert_eq!(get(&client, KEY).await.as_deref(), Some("forced"));
+    assert_eq!(get(&cluster.client(1), KEY).await.as_deref(), Some("old"));
 }

@@ -4,7 +4,7 @@ mod flips;
 mod histories;
 mod index_file;
 mod mistakes;
-mod rejoin;
+pub mod rejoin;
 mod rejoin_mixed;
 mod repair;
 mod repair_alone;

@@ -16,7 +16,7 @@ pub(super) async fn filled_cluster(builder: ferrite_testkit::Builder) -> Cluster
     cluster
 }
 
-pub(super) fn wipe(member: &Member) {
+pub fn wipe(member: &Member) {
     member.kill9();
     std::fs::remove_dir_all(member.data_dir()).expect("a data directory");
 }
