@@ -335,6 +335,25 @@ fn a_leader_that_withholds_a_removal_does_not_hand_over() {
 }
 
 #[test]
+fn a_leader_repeats_the_order_to_campaign_for_its_successor_only() {
+    let mut stage = Led::new(3).stage;
+    for from in [MemberId(2), MemberId(3)] {
+        let mut stored = fixtures::message(MessageType::MsgAppResp, from, MemberId(1), Term(1));
+        stored.index = stage.leadership().last_index;
+        settle(&mut stage, Input::Peer(stored));
+    }
+    settle(&mut stage, Input::TransferLeader(MemberId(2)));
+    for (from, expected) in [(3, false), (2, true)] {
+        let response = message(MessageType::MsgHeartbeatResp, MemberId(from), Term(1));
+        let sent = stage.step([response]).send;
+        let is_ordered = sent
+            .iter()
+            .any(|it| it.msg_type() == MessageType::MsgTimeoutNow);
+        assert_eq!(is_ordered, expected);
+    }
+}
+
+#[test]
 fn an_entry_is_applied_only_when_the_term_of_its_commit_is_stored() {
     let mut stage = stage((1..=5).map(MemberId).collect());
     let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));

@@ -106,6 +106,9 @@ impl<S: Storage> Raft<S> {
         // everything in it may be lost.
         if pr.matched < self.log.last_index() || pr.state == ProgressState::Probe {
             self.send_append(m.from);
+        } else if m.from == self.lead_transferee {
+            // A member ignores the order until it has applied every committed change of the membership.
+            self.send_timeout_now(m.from);
         }
         self.handle_read_ack(m);
     }
