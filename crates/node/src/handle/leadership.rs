@@ -14,7 +14,7 @@ use crate::state::ids::hex;
 /// Why a member has not asked for the leadership.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this member must lead for the next step, but its writes take longer than the election timeout; check its disk and its links"
+    "this member must lead for the next step, but its writes take longer than half the election timeout; check its disk and its links"
 )]
 pub struct TooSlowToLead;
 
@@ -37,8 +37,8 @@ impl Node {
 
     /// Asks the leader to transfer the leadership to this member.
     ///
-    /// A leader of etcd takes no writes during a transfer, and gives it up after an election timeout. So this member asks only
-    /// if a request that changes nothing has just crossed its links, its disk and its apply stage in that time.
+    /// A leader of etcd takes no writes during a transfer, and gives it up after an election timeout. In that time this member must
+    /// write twice: the last entries, and its vote. So it first times an entry that changes nothing.
     pub(crate) async fn ask_for_leadership(&self) -> Result<(), TooSlowToLead> {
         let list_alarms = InternalRaftRequest {
             alarm: Some(AlarmRequest::default()),
@@ -46,7 +46,7 @@ impl Node {
         };
         let started = Instant::now();
         let outcome = self.propose(list_alarms).await;
-        if outcome.is_err() || started.elapsed() > self.config().election_timeout() {
+        if outcome.is_err() || 2 * started.elapsed() > self.config().election_timeout() {
             return Err(TooSlowToLead);
         }
         (self.0.links.raft).push(Input::TransferLeader(self.0.member_id));

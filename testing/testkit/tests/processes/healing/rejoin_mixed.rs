@@ -81,12 +81,12 @@ async fn a_member_with_a_slow_disk_does_not_ask_etcd_for_the_leadership() {
     cluster.move_leader(1).await;
     let (slow, lost, client) = (cluster.member(0), cluster.member(4), cluster.client(1));
     let lost_id = id_of(&cluster, 1, 4).await;
-    slow.set_sync_time(Duration::from_millis(1_200));
+    slow.set_sync_time(Duration::from_millis(600));
     wipe(lost);
     lost.start();
     eventually("the member names its wait", WAIT_TIMEOUT, async || {
         put(&client, "meanwhile", "v").await;
-        lost.log_contains("longer than the election timeout")
+        lost.log_contains("longer than half the election timeout")
             .then_some(())
     })
     .await;
