@@ -87,7 +87,7 @@ pub fn returning_voter(cluster: &Cluster) -> Option<&Member> {
 }
 
 /// Whether a rejoin has derived this ID for a member that is to vote.
-pub(crate) fn succeeds_voter(cluster: &Cluster, id: MemberId) -> bool {
+pub fn succeeds_voter(cluster: &Cluster, id: MemberId) -> bool {
     let mut lost_ids = cluster.removed.iter().chain(cluster.members.keys());
     lost_ids.any(|lost| successor(*lost, true) == id)
 }

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use ferrite_lifecycle::answer::Request;
 use ferrite_lifecycle::rejoin::{Change, Refusal, Step, is_under_way};
-use ferrite_lifecycle::succession::returning_voter;
+use ferrite_lifecycle::succession::succeeds_voter;
 use ferrite_lifecycle::{Backoff, Wait};
+use ferrite_membership::Cluster;
 use ferrite_proto::LogIndex;
 
 use super::observation::{Observation, await_witnesses, proposal_at};
@@ -53,17 +54,20 @@ pub async fn serve(node: &Node, request: &Request) -> Result<(), RejoinError> {
 
 /// Completes or undoes the rejoins that the membership records. Ends with the runtime.
 pub async fn run(node: Node) {
-    let (mut backoff, mut was_returning) = (Backoff::up_to(PAUSE_MAX), false);
+    let id = node.member_id();
+    let votes = |cluster: &Cluster| cluster.voters().any(|it| it.id == id);
+    let mut was_voter = votes(&node.published().cluster());
+    let mut backoff = Backoff::up_to(PAUSE_MAX);
     loop {
         let (goal, before) = (node.status().committed(), node.published().cluster());
         tokio::time::sleep(backoff.pause()).await;
-        let (cluster, id) = (node.published().cluster(), node.member_id());
+        let cluster = node.published().cluster();
         if cluster != before {
             backoff.reset();
         }
-        let is_returning = returning_voter(&cluster).is_some_and(|it| it.id == id);
-        if std::mem::replace(&mut was_returning, is_returning)
-            && cluster.voters().any(|it| it.id == id)
+        if votes(&cluster)
+            && !std::mem::replace(&mut was_voter, true)
+            && succeeds_voter(&cluster, id)
         {
             tracing::info!("this member has rejoined the cluster, and votes again");
         }

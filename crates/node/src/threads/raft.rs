@@ -9,6 +9,7 @@ use ferrite_failpoints::failpoint;
 use ferrite_peer::{Transport, go_duration};
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
+use ferrite_raft::StateRole;
 use ferrite_raft::Storage as _;
 use ferrite_witness::Reporter;
 
@@ -265,7 +266,8 @@ impl RaftThread {
     fn note_leadership(&self, before: Leadership, now: Instant) {
         let seen = self.stage.leadership();
         self.links.status.publish(&seen, now);
-        let id = self.stage.core().basic_status().id;
+        let status = self.stage.core().basic_status();
+        let id = status.id;
         if seen.leader != before.leader {
             match (before.leader, seen.leader) {
                 (MemberId::NONE, new) => {
@@ -285,7 +287,10 @@ impl RaftThread {
         }
         if seen.is_leader && !before.is_leader {
             tracing::info!(target: "raft", "{id:x} became leader at term {}", seen.term);
-        } else if !seen.is_leader && before.is_leader {
+        } else if !seen.is_leader
+            && before.is_leader
+            && status.soft_state.state != StateRole::Candidate
+        {
             tracing::info!(target: "raft", "{id:x} became follower at term {}", seen.term);
         }
     }

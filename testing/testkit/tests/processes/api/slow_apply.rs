@@ -30,7 +30,7 @@ pub(super) async fn three_members() -> (Cluster, usize, usize) {
 }
 
 /// Sets what a member does before each entry.
-pub(super) async fn before_entries(cluster: &Cluster, member: usize, terms: &str) {
+pub async fn before_entries(cluster: &Cluster, member: usize, terms: &str) {
     let address = failpoints::address(cluster.member(member)).await;
     failpoints::set(&address, "beforeApplyOneEntryNormal", terms);
 }
@@ -331,7 +331,7 @@ pub(super) async fn root_and_user(anonymous: &Client) -> (String, String) {
     (root, token(anonymous, "u", "pw").await.expect("a token"))
 }
 
-async fn attach(client: &Client, key: &str, lease: i64) {
+pub async fn attach(client: &Client, key: &str, lease: i64) {
     let written = client.kv().put(requests::leased_put(key, "v", lease)).await;
     written.expect("a put");
 }

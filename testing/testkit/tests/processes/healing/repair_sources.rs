@@ -2,13 +2,15 @@
 
 use ferrite_testkit::ServerKind::{Ferrite, Ferrite02};
 use ferrite_testkit::calls::compact;
-use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls, pb, requests};
+use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls, pb, requests, wait_until};
 
 use super::repair::{DAMAGED, REPLACED, SOUND, compare, stops_sound};
 use super::{
     SmallDisk, damage_value, database, etcdutl, fill, key, listed, refuses_range, restart,
     serves_all, value,
 };
+use crate::api::slow_apply::{attach, before_entries, renew};
+use crate::replication::lagging_stages::with_failpoints;
 use crate::{beside_others, get, put};
 
 /// The number of the value that is the name of a role. No revision can repair its page.
@@ -103,6 +105,35 @@ async fn a_member_that_needs_a_revision_which_the_others_have_compacted_takes_th
         .id;
     calls::remove_member(&cluster.client(0), id).await;
     put(&cluster.client(0), "alone", "1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_leader_that_skips_grants_and_revocations_in_a_repair_begins_a_new_term() {
+    let _shared = beside_others().await;
+    let cluster = with_failpoints(3).start().await;
+    let (leader, client) = (cluster.member(0), cluster.client(1));
+    fill(&cluster.client(0)).await;
+    restart(leader).await;
+    cluster.move_leader(0).await;
+    let revoked = calls::grant(&cluster.client(0), 0, 600).await;
+    let term = calls::status(&client).await.raft_term;
+    before_entries(&cluster, 0, "pause").await;
+    compare(&client, &key(DAMAGED), &value(DAMAGED)).await;
+    let revision = put(&client, &key(DAMAGED), "new").await;
+    attach(&client, "leased", calls::grant(&client, 0, 3).await).await;
+    calls::revoke(&client, revoked).await;
+    compact(&client, revision).await;
+    put(&cluster.client(2), "compacted", "there too").await;
+    damage_value(&database(leader), DAMAGED);
+    before_entries(&cluster, 0, "off").await;
+    leader.await_log(REPLACED).await;
+    wait_until("the skipped lease expires", async || {
+        get(&client, "leased").await.is_none()
+    })
+    .await;
+    assert!(calls::status(&client).await.raft_term > term);
+    assert_eq!(renew(&client, revoked).await.ok(), Some(0));
 }
 
 #[tokio::test]
