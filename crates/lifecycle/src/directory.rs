@@ -29,7 +29,9 @@ impl Identity {
 /// Decides whether a member waits because its data directory and its `--wal-dir` do not belong together. Each is a volume of its own,
 /// which can be late. The log would be applied to the database of another history.
 pub fn wait_for_volumes(database: Option<Identity>, log: Identity) -> Option<Wait> {
-    database?.contradicts(log).then(|| Wait {
+    // A crash can leave the record beside the log without the last fork.
+    let fits = database?.cluster_id == log.cluster_id && database?.history.continues(log.history);
+    (!fits).then(|| Wait {
         state: "start",
         reason: "--data-dir and --wal-dir have different histories or cluster IDs".into(),
         way_out: "Mount both volumes of this member. If you have put matching log files back, delete the file history in --wal-dir. If a volume is lost, replace the member; see docs/recover/disaster-recovery.md",

@@ -31,12 +31,16 @@ impl History {
     /// The mark of a history whose beginning no member has seen, because another program ran it.
     pub const UNSEEN: u64 = 0;
 
-    /// Whether the two are proved to have different beginnings.
+    /// Whether the two are proved to be different histories.
     pub fn contradicts(self, other: History) -> bool {
-        // A member of Ferrite 0.3.0 takes the mark of a fork without its first mark.
-        let marks_differ =
-            differ(self.mark, other.mark) && differ(self.beginning_mark(), other.beginning_mark());
-        (differ(self.origin, other.origin) || marks_differ) && !injected_bug!("histories-are-mixed")
+        (differ(self.origin, other.origin) || differ(self.mark, other.mark))
+            && !injected_bug!("histories-are-mixed")
+    }
+
+    /// Whether this may be the history `earlier`, or a fork of it.
+    pub fn continues(self, earlier: History) -> bool {
+        let is_fork = self.first_mark.is_some() && self.first_mark == earlier.beginning_mark();
+        !self.contradicts(earlier) || (is_fork && !differ(self.origin, earlier.origin))
     }
 
     /// The mark that all forks of this history had at their beginning.
@@ -177,22 +181,19 @@ pub fn judge(
     // A member that has joined and received nothing would elect any log. Its own history has a leader, which is not untouched.
     let might_elect =
         other.is_untouched && own.history.mark.is_some() && cluster.members.is_empty();
+    // The members that a fork has removed are admitted, and learn of their removal.
+    let is_left_behind = cluster.is_removed(sender) && own.history.continues(other.history);
     let differs = is_revived
         || might_elect
-        || own.history.contradicts(other.history)
+        || (own.history.contradicts(other.history) && !is_left_behind)
         || is_newer(own, other)
         || is_newer(other, own);
     let is_alone_by_bootstrap = own.history.origin == Some(EMPTY_REVISION)
+        && own.history.first_mark.is_none()
         && cluster.members.len() == 1
         && cluster.removed.is_empty()
         && cluster.member(sender).is_none();
-    // The members that a fork has removed are admitted, and learn of their removal.
-    let is_of_other_fork = own.history.first_mark.is_some()
-        && differ(own.history.mark, other.history.mark)
-        && cluster.member(sender).is_none()
-        && !cluster.is_removed(sender);
     match differs {
-        false if is_of_other_fork => Verdict::Refuse,
         false => Verdict::Admit,
         true if is_newer(own, other) && !own.history.is_restored() => Verdict::LogIsLost,
         true if is_alone_by_bootstrap && other.leads && other.knows_receiver => {

@@ -257,7 +257,7 @@ pub(crate) fn enter(
         && holder.is_some_and(|it| !it.is_started() && returning_voter(cluster) != Some(it));
     match directory {
         Directory::Used(Some(own))
-            if own.cluster_id != cluster.id || own.history.contradicts(survey.history) =>
+            if own.cluster_id != cluster.id || !survey.history.continues(own.history) =>
         {
             return Err(Obstacle::OtherDirectory(url.clone()));
         }
@@ -449,7 +449,7 @@ pub fn after_removal(own: Identity, own_urls: &[String], answers: &Answers) -> O
             Some(_) => it.cluster.is_removed(own.member_id),
             None => it.cluster.member(own.member_id).is_none(),
         };
-        is_removed && it.cluster.id == own.cluster_id && !it.history.contradicts(own.history)
+        is_removed && it.cluster.id == own.cluster_id && it.history.continues(own.history)
     };
     let informed = sources(answers).map(|(_, it)| it).filter(has_applied);
     let newest = informed.max_by_key(|it| it.role().map(|role| role.applied))?;

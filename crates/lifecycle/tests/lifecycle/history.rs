@@ -29,7 +29,7 @@ fn a_history_gets_no_second_mark_after_its_published_members_were_removed() {
 }
 
 #[test]
-fn a_fork_refuses_only_the_members_of_other_forks_that_it_does_not_know() {
+fn a_fork_admits_old_members_only_to_tell_them_of_their_removal() {
     let old = History {
         origin: Some(1),
         mark: Some(7),
@@ -63,5 +63,11 @@ fn a_fork_refuses_only_the_members_of_other_forks_that_it_does_not_know() {
         let verdict = judge(of(fork), &cluster, MemberId(sender), of(history));
         assert_eq!(verdict, expected, "member {sender} with {history:?}");
     }
-    assert!(!fork.forked(MemberId(1), LogIndex(30)).contradicts(old));
+    assert!(fork.forked(MemberId(1), LogIndex(30)).continues(old));
+    // The old cluster gives a fork no database, and does not tell it of a removal.
+    assert!(old.contradicts(fork));
+    assert_eq!(
+        judge(of(old), &cluster, MemberId(2), of(fork)),
+        Verdict::Refuse
+    );
 }

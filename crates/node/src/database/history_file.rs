@@ -199,34 +199,38 @@ impl HistoryFile {
 
     /// Takes the unknown parts of the history from `known`, and saves the file if it differs. This blocks.
     pub fn complete(&self, known: History) {
-        self.update(|history| history.completed_by(known));
+        if let Err(error) = self.update(|history| history.completed_by(known)) {
+            tracing::warn!(path = %self.path.display(), %error, "cannot write the history file");
+        }
     }
 
-    /// Records that `--force-new-cluster` has ended the log at `index`. This blocks.
-    pub(crate) fn fork(&self, index: LogIndex) {
+    /// Records that `--force-new-cluster` ends the log at `index`. This blocks. After an error, the member must not start.
+    pub(crate) fn fork(&self, index: LogIndex) -> io::Result<()> {
         let id = self.identity().member_id;
-        self.update(|history| history.forked(id, index));
+        self.update(|history| history.forked(id, index))
     }
 
-    fn update(&self, change: impl FnOnce(History) -> History) {
+    /// Changes the history. The change holds in memory even if the file cannot be written.
+    fn update(&self, change: impl FnOnce(History) -> History) -> io::Result<()> {
         let mut saved = self.saved.lock();
         let mut record = *self.record.lock();
         record.identity.history = change(record.identity.history);
-        if *saved != [Some(record)] {
-            let written = self.check_in_place(&saved).and_then(|()| {
+        let written = match *saved == [Some(record)] {
+            true => Ok(()),
+            false => self.check_in_place(&saved).and_then(|()| {
                 if !saved.contains(&Some(record)) {
                     saved.push(Some(record));
                 }
                 self.write(&self.path, record)
-            });
-            match written {
-                Ok(()) => *saved = vec![Some(record)],
-                Err(error) => {
-                    tracing::warn!(path = %self.path.display(), %error, "cannot write the history file")
-                }
-            }
+            }),
+        };
+        if written.is_ok() {
+            *saved = vec![Some(record)];
         }
+        // The copy must not contradict the file after a failed fork.
+        let may_copy = written.is_ok() || !record.identity.contradicts(self.identity());
         if let Some(path) = &self.copy_path
+            && may_copy
             && !read_record(&self.disk, path).is_ok_and(|copy| copy == Some(record))
             && let Err(error) = self.write(path, record)
         {
@@ -234,6 +238,7 @@ impl HistoryFile {
         }
         *self.record.lock() = record;
         self.presence.set_history(record.identity.history);
+        written
     }
 
     /// Checks that a marker of a lost log may be written. This blocks.

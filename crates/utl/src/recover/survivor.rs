@@ -125,7 +125,7 @@ impl Directories {
         };
         let copy = history_of(read(dir)?);
         let is_known = cluster.member(log.member_id).is_some() || cluster.is_removed(log.member_id);
-        match own.map_or(is_known, |own| fits(&own) && !own.history.contradicts(copy)) {
+        match own.map_or(is_known, |own| fits(&own) && own.history.continues(copy)) {
             true => Ok(history_of(own).completed_by(copy)),
             false => Err(RecoverError::Log {
                 dir: dir.clone(),

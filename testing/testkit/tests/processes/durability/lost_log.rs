@@ -306,17 +306,19 @@ async fn a_forced_member_obeys_no_leader_that_has_joined_in_its_absence() {
         let lost = id_of(&cluster.client(4), cluster.member(index)).await;
         wipe(cluster.member(index));
         cluster.member(index).start();
-        cluster
-            .member(index)
-            .await_log("has rejoined the cluster")
-            .await;
-        assert_ne!(
-            id_of(&cluster.client(index), cluster.member(index)).await,
-            lost
-        );
+        wait_until("the member votes under a new ID", async || {
+            let members = calls::members(&cluster.client(4)).await;
+            members.len() == 5 && members.iter().all(|it| it.id != lost && !it.is_learner)
+        })
+        .await;
     }
     cluster.member(4).terminate().await;
     cluster.move_leader(1).await;
+    let obstacle = forced.data_dir().join("member/history.tmp");
+    std::fs::create_dir(&obstacle).expect("a directory");
+    forced.start_once_with(&["--force-new-cluster".to_owned()]);
+    ends_with(forced, 1, "write the history file").await;
+    std::fs::remove_dir(&obstacle).expect("the directory");
     forced.start_once_with(&["--force-new-cluster".to_owned()]);
     forced.ready(WAIT_TIMEOUT).await;
     put(&client, KEY, "forced").await;
