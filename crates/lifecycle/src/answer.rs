@@ -274,7 +274,7 @@ pub fn adopted_history(own: &Running, answers: &Answers) -> Option<History> {
     let unseen = histories.iter().all(Option::is_some).then_some(History {
         origin: None,
         mark: Some(History::UNSEEN),
-        first_mark: None,
+        parent_mark: None,
     });
     let marked = histories.into_iter().flatten().find(|h| h.mark.is_some());
     let found = marked.or(unseen).filter(|_| has_begun(&own.cluster))?;

@@ -22,9 +22,13 @@ pub struct History {
     /// The digest of the first entry that publishes a member, or [`History::UNSEEN`]. That entry has a unique request ID.
     /// `--force-new-cluster` replaces it; see [`History::forked`].
     pub mark: Option<u64>,
-    /// The mark before the first `--force-new-cluster`.
-    #[serde(rename = "firstMark", default, skip_serializing_if = "Option::is_none")]
-    pub first_mark: Option<u64>,
+    /// The mark before the last `--force-new-cluster`.
+    #[serde(
+        rename = "parentMark",
+        default,
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub parent_mark: Option<u64>,
 }
 
 impl History {
@@ -37,15 +41,10 @@ impl History {
             && !injected_bug!("histories-are-mixed")
     }
 
-    /// Whether this may be the history `earlier`, or a fork of it.
+    /// Whether this may be the history `earlier`, or a direct fork of it.
     pub fn continues(self, earlier: History) -> bool {
-        let is_fork = self.first_mark.is_some() && self.first_mark == earlier.beginning_mark();
+        let is_fork = self.parent_mark.is_some() && self.parent_mark == earlier.mark;
         !self.contradicts(earlier) || (is_fork && !differ(self.origin, earlier.origin))
-    }
-
-    /// The mark that all forks of this history had at their beginning.
-    fn beginning_mark(self) -> Option<u64> {
-        self.first_mark.or(self.mark)
     }
 
     /// The history of the cluster that `--force-new-cluster` makes of a member whose log ends at `index`.
@@ -57,7 +56,7 @@ impl History {
         History {
             origin: self.origin,
             mark: self.mark.map(fork),
-            first_mark: self.beginning_mark(),
+            parent_mark: self.mark,
         }
     }
 
@@ -189,7 +188,7 @@ pub fn judge(
         || is_newer(own, other)
         || is_newer(other, own);
     let is_alone_by_bootstrap = own.history.origin == Some(EMPTY_REVISION)
-        && own.history.first_mark.is_none()
+        && own.history.parent_mark.is_none()
         && cluster.members.len() == 1
         && cluster.removed.is_empty()
         && cluster.member(sender).is_none();

@@ -33,7 +33,7 @@ fn a_fork_admits_old_members_only_to_tell_them_of_their_removal() {
     let old = History {
         origin: Some(1),
         mark: Some(7),
-        first_mark: None,
+        parent_mark: None,
     };
     let fork = old.forked(MemberId(1), LogIndex(20));
     let mut cluster = Cluster::from_members(
@@ -49,7 +49,7 @@ fn a_fork_admits_old_members_only_to_tell_them_of_their_removal() {
         ..Introduction::default()
     };
     let in_version_0_3 = History {
-        first_mark: None,
+        parent_mark: None,
         ..fork
     };
     for (sender, history, expected) in [
@@ -63,7 +63,11 @@ fn a_fork_admits_old_members_only_to_tell_them_of_their_removal() {
         let verdict = judge(of(fork), &cluster, MemberId(sender), of(history));
         assert_eq!(verdict, expected, "member {sender} with {history:?}");
     }
-    assert!(fork.forked(MemberId(1), LogIndex(30)).continues(old));
+    let (second, sibling) = (
+        fork.forked(MemberId(1), LogIndex(30)),
+        old.forked(MemberId(2), LogIndex(20)),
+    );
+    assert!(second.continues(fork) && !fork.continues(second) && !sibling.continues(fork));
     // The old cluster gives a fork no database, and does not tell it of a removal.
     assert!(old.contradicts(fork));
     assert_eq!(

@@ -78,7 +78,7 @@ pub(crate) fn refusals(filter: &HistoryFilter) -> Option<Wait> {
     (!refused.is_empty()).then(|| Wait {
             state: "history",
             reason: format!(
-                "these members have the same cluster ID and another history, because one side was restored or bootstrapped again: {}",
+                "these members have the same cluster ID and another history, because one side was restored or bootstrapped again, or has started with --force-new-cluster: {}",
                 refused.join(", ")
             ),
             way_out: "During a restore, restore the remaining members. Otherwise choose the data to keep, and replace the other members; see docs/recover/disaster-recovery.md",

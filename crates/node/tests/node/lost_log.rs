@@ -140,7 +140,7 @@ fn a_failed_rename_of_the_history_file_does_not_prevent_the_marker() {
     member.history.complete(History {
         origin: None,
         mark: Some(7),
-        first_mark: None,
+        parent_mark: None,
     });
     let marker = Marker::of_running(&disk, &config(), &member.history);
     marker

@@ -60,7 +60,7 @@ impl Logs {
             history: History {
                 origin: Some(origin),
                 mark,
-                first_mark: None,
+                parent_mark: None,
             },
             cluster: cluster.clone(),
         };
