@@ -354,6 +354,33 @@ fn a_leader_repeats_the_order_to_campaign_for_its_successor_only() {
 }
 
 #[test]
+fn a_successor_campaigns_when_it_has_applied_a_change_unless_that_has_taken_long() {
+    for (ticks, term) in [(2, Term(2)), (3, Term(1))] {
+        let mut stage = stage((1..=4).map(MemberId).collect());
+        let change = removal_of(MemberId(4));
+        let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));
+        append.commit = LogIndex(1);
+        append.entries.push(Entry {
+            entry_type: EntryType::EntryConfChange as i32,
+            data: change.encode_to_vec().into(),
+            ..fixtures::entry(LogIndex(1), Term(1), "")
+        });
+        let job = settle(&mut stage, Input::Peer(append)).apply.remove(0);
+        settle(
+            &mut stage,
+            message(MessageType::MsgTimeoutNow, MemberId(2), Term(1)),
+        );
+        assert_eq!(stage.leadership().term, Term(1));
+        stage.step((0..ticks).map(|_| tick()));
+        stage.step([
+            Input::ConfChange(LogIndex(1), change),
+            Input::Applied(job.responses),
+        ]);
+        assert_eq!(stage.leadership().term, term);
+    }
+}
+
+#[test]
 fn an_entry_is_applied_only_when_the_term_of_its_commit_is_stored() {
     let mut stage = stage((1..=5).map(MemberId).collect());
     let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));

@@ -25,7 +25,14 @@ pub(crate) enum Campaign {
 }
 
 impl<S: Storage> Raft<S> {
+    /// The ticks for which a leader repeats its order to campaign, and for which the successor keeps it. Together they leave half of
+    /// the transfer's time for the sync of the vote. A later campaign would depose a leader that has appended more entries.
+    pub(super) fn order_life(&self) -> usize {
+        self.cfg.election_tick.div_ceil(4)
+    }
+
     pub(super) fn tick_election(&mut self) {
+        self.order_ticks = self.order_ticks.saturating_sub(1);
         self.election_elapsed += 1;
         let delay = if self.state == StateRole::Follower {
             self.campaign_delay

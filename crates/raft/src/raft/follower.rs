@@ -34,7 +34,10 @@ impl<S: Storage> Raft<S> {
             // With lease-based reads, the leader relies on its followers not forgetting it.
             MsgForgetLeader if self.cfg.read_only != ReadOnlyOption::LeaseBased => self.lead = NONE,
             // Skip the pre-vote: the leader itself has requested this election and waits for it.
-            MsgTimeoutNow => self.hup(Campaign::Transfer),
+            MsgTimeoutNow => {
+                self.order_ticks = self.order_life();
+                self.hup(Campaign::Transfer);
+            }
             MsgReadIndexResp => match m.entries.as_mut_slice() {
                 [entry] => self.read_states.push(ReadState {
                     index: m.index,

@@ -106,8 +106,8 @@ impl<S: Storage> Raft<S> {
         // everything in it may be lost.
         if pr.matched < self.log.last_index() || pr.state == ProgressState::Probe {
             self.send_append(m.from);
-        } else if m.from == self.lead_transferee {
-            // A member ignores the order until it has applied every committed change of the membership.
+        } else if m.from == self.lead_transferee && self.election_elapsed < self.order_life() {
+            // A removal may have held the order back, and etcd ignores it until it has applied every committed change.
             self.send_timeout_now(m.from);
         }
         self.handle_read_ack(m);

@@ -60,6 +60,8 @@ pub(crate) struct Raft<S> {
     /// Chosen at each change of role from `[election_tick, 2 * election_tick)`.
     randomized_election_timeout: usize,
     campaign_allowed: bool,
+    /// The ticks for which this follower still obeys an order to campaign that it could not obey at once.
+    order_ticks: usize,
     /// Ticks that a follower waits in addition.
     pub(crate) campaign_delay: usize,
     /// Members that get no entry after `append_limit`.
@@ -120,6 +122,7 @@ impl<S: Storage> Raft<S> {
             heartbeat_elapsed: 0,
             randomized_election_timeout: 0,
             campaign_allowed: true,
+            order_ticks: 0,
             campaign_delay: 0,
             limited: Default::default(),
             append_limit: LogIndex::ZERO,
@@ -363,6 +366,7 @@ impl<S: Storage> Raft<S> {
         let spread = self.rng.below(self.cfg.election_tick);
         self.randomized_election_timeout = self.cfg.election_tick + spread;
         self.lead_transferee = NONE;
+        self.order_ticks = 0;
         self.trk.reset_votes();
         self.trk.undecided = None;
         let last = self.log.last_index();
@@ -402,6 +406,9 @@ impl<S: Storage> Raft<S> {
     pub(crate) fn applied_to(&mut self, index: LogIndex, size: u64) -> Result<(), Error> {
         let index = index.max(self.log.applied);
         self.log.applied_to(index, size)?;
+        if self.order_ticks > 0 {
+            self.hup(Campaign::Transfer);
+        }
         if self.trk.config.auto_leave
             && index >= self.pending_conf_index
             && self.state == StateRole::Leader
