@@ -14,7 +14,7 @@ use crate::state::ids::hex;
 /// Why a member has not asked for the leadership.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this member must lead for the next step, but its writes take longer than half the election timeout; check its disk and its links"
+    "this member must lead for the next step, but its writes fail or take longer than half the election timeout; check its disk and its links, or run etcdctl move-leader"
 )]
 pub struct TooSlowToLead;
 
