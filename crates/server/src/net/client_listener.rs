@@ -18,6 +18,7 @@ use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use tokio::io::AsyncRead;
 use tokio::sync::{mpsc, watch};
 
 use crate::config::listeners::GrpcLimits;
@@ -425,6 +426,7 @@ async fn serve_connection<H: RequestHandler>(
                 |connection| {
                     connection.graceful_shutdown();
                 },
+                tokio::io::empty(),
             )
             .await;
             if let Some(rest) = afterwards.take() {
@@ -465,6 +467,7 @@ async fn serve_connection<H: RequestHandler>(
                 |connection| {
                     connection.graceful_shutdown();
                 },
+                writes.clone(),
             )
             .await;
         }
@@ -483,12 +486,16 @@ fn insert_tls_info(request: &mut Request<Incoming>, caller: Option<&TlsConnectIn
 
 /// Serves until the client disconnects, the server stops or the slot is needed for another connection. `poll`
 /// polls the connection together with what runs in its task.
+///
+/// When the server ends the connection, it reads `late_input` until the client has closed its side. A closed socket would answer
+/// a window update with a reset, which discards the responses that are still under way.
 async fn run_to_end<C, E>(
     connection: C,
     slot: &ConnectionSlot,
     mut stopped: watch::Receiver<Phase>,
     mut poll: impl FnMut(Pin<&mut C>, &mut TaskContext<'_>) -> Poll<C::Output>,
     send_goaway: impl FnOnce(Pin<&mut C>),
+    mut late_input: impl AsyncRead + Unpin,
 ) where
     C: Future<Output = Result<(), E>>,
 {
@@ -503,13 +510,17 @@ async fn run_to_end<C, E>(
         return;
     }
     send_goaway(connection.as_mut());
-    let ended = poll_fn(|cx| poll(connection.as_mut(), cx));
+    let ended = async {
+        if poll_fn(|cx| poll(connection.as_mut(), cx)).await.is_ok() {
+            let _closed = tokio::io::copy(&mut late_input, &mut tokio::io::sink()).await;
+        }
+    };
     let grace = async {
         end_of_drain(&mut stopped).await;
         tokio::time::sleep(SHUTDOWN_GRACE).await;
     };
     tokio::select! {
-        _ended = ended => {}
+        () = ended => {}
         () = grace => {}
     }
 }

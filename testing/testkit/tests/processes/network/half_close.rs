@@ -1,12 +1,12 @@
 //! A client that closes its sending side gets its responses, and the calls of one that has left end.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ferrite_proto::v3lockpb::LockRequest;
 use ferrite_testkit::pb::watch_request::RequestUnion;
 use ferrite_testkit::{Cluster, Ports, ServerKind, WAIT_TIMEOUT, calls, pb, requests, wait_until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::limits::fairness::{patient, sample};
 use crate::proxies::gateway::Gateway;
@@ -163,4 +163,28 @@ async fn a_lock_goes_to_a_client_that_still_reads_and_not_to_one_that_has_left()
     };
     let (answer, ()) = tokio::join!(half_closed(member, &request), release);
     assert_eq!(Answer::of(&answer).status, "HTTP/1.1 200 OK");
+}
+
+/// The member cannot know whether such a client has read its last response.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopping_member_gives_its_whole_grace_period_to_a_client_that_has_not_closed() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().start().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let endpoint = format!("http://{}", listener.local_addr().expect("an address"));
+    let (mut responses, mut requests) = connect(cluster.member(0).endpoint()).await.into_split();
+    // The task returns the socket, which stays open until the end of the test.
+    let _relay = tokio::spawn(async move {
+        let (mut input, mut output) = listener.accept().await.expect("a client").0.into_split();
+        let _ended = tokio::join!(
+            tokio::io::copy(&mut input, &mut requests),
+            tokio::io::copy(&mut responses, &mut output)
+        );
+        requests
+    });
+    let client = calls::client_with_timeout(endpoint, WAIT_TIMEOUT);
+    put(&client, "k", "v").await;
+    let signalled = Instant::now();
+    cluster.member(0).terminate().await;
+    assert!(signalled.elapsed() >= Duration::from_millis(500));
 }
