@@ -645,9 +645,9 @@ async fn lease_commands_match_etcds_etcdctl() {
 }
 
 /// Renews every lease in one stream, as fast as possible.
-async fn renew_all(client: &Client, ids: std::ops::RangeInclusive<i64>) {
-    let count = ids.clone().count();
-    let requests = tokio_stream::iter(ids.map(|id| pb::LeaseKeepAliveRequest { id }));
+async fn renew_all(client: &Client, ids: Vec<i64>) {
+    let count = ids.len();
+    let requests = tokio_stream::iter(ids.into_iter().map(|id| pb::LeaseKeepAliveRequest { id }));
     let answers = client.lease().lease_keep_alive(requests).await;
     let mut answers = answers.expect("a stream").into_inner();
     for _ in 0..count {
@@ -672,17 +672,16 @@ async fn renewing_an_expired_lease_waits_for_its_revocation() {
                 let id = 1 + lane * (COUNT / 30) + n;
                 grant(&client, id, 6).await;
                 put_on(&client, id, &format!("k{id}")).await;
-                // Keeps the first leases alive while the last ones are still being granted.
-                if n % 10 == 0 {
-                    renew_all(&client, id - n..=id).await;
-                }
             }
         });
     }
-    while let Some(done) = granting.join_next().await {
-        done.unwrap();
+    // Keeps the first leases alive while the last ones are still being granted.
+    while !granting.is_empty() {
+        while let Some(done) = granting.try_join_next() {
+            done.unwrap();
+        }
+        renew_all(&client, ids(&client).await).await;
     }
-    renew_all(&client, 1..=COUNT).await;
     // With this disk, the revocations take ten seconds.
     cluster.member(0).set_sync_time(Duration::from_millis(100));
     // The TTL passes.

@@ -4,17 +4,15 @@ use std::time::{Duration, Instant};
 
 use ferrite_testkit::calls::{client_with_timeout, error_text, grant, status};
 use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, calls, eventually, pb, requests, wait_until};
-use pb::request_op::Request as Op;
 use tokio::task::JoinHandle;
-use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
 
 use crate::api::errors::wire;
+use crate::api::slow_apply::{before_entries, renew};
 use crate::limits::fairness::sample;
+use crate::replication::lagging_stages::with_failpoints;
 use crate::{measuring, put};
 
-/// The number of keys that each read of a slow transaction sorts.
-const KEYS: usize = 2_000;
 /// The number of committed but not applied entries above which proposals fail.
 const BACKLOG_MAX: u64 = 5_000;
 
@@ -22,87 +20,48 @@ fn client(cluster: &Cluster, patience: Duration) -> Client {
     client_with_timeout(cluster.member(0).endpoint(), patience)
 }
 
-/// A transaction with one write and many reads, which run when it is applied.
-fn heavy(reads: usize) -> pb::TxnRequest {
-    let read = Op::RequestRange(pb::RangeRequest {
-        limit: 1,
-        sort_order: pb::range_request::SortOrder::Descend as i32,
-        sort_target: pb::range_request::SortTarget::Value as i32,
-        keys_only: true,
-        ..requests::range("big/", "big0")
-    });
-    let write = Op::RequestPut(requests::put("written", "v"));
-    let all = std::iter::repeat_n(read, reads).chain([write]);
-    requests::txn(all)
-}
-
-/// A single member that accepts this many operations, with keys for them to read. The time limit of proposals grows
-/// with the election timeout.
+/// A single member. The time limit of proposals grows with the election timeout.
 async fn prepared(gates: &str) -> (Cluster, Client) {
-    let cluster = Cluster::builder()
-        .extra_args(&["--max-txn-ops=100000", "--election-timeout=10000", gates])
-        .start()
+    let builder = with_failpoints(1).extra_args(&["--election-timeout=10000", gates]);
+    let cluster = builder.start().await;
+    cluster
+        .member(0)
+        .await_log("cluster version is updated")
         .await;
     let client = client(&cluster, WAIT_TIMEOUT);
-    let keys = (0..KEYS).map(|n| Op::RequestPut(requests::put(format!("big/{n:06}"), "v")));
-    let request = requests::txn(keys);
-    client.kv().txn(request).await.expect("keys to read");
     (cluster, client)
 }
 
-/// Keeps the member busy applying a transaction for about this long; returns once it has begun.
-async fn busy(client: &Client, long: Duration) -> JoinHandle<Result<(), Status>> {
-    const MEASURE: u32 = 150;
-    const TIMES: usize = 4;
-    let measure = heavy(MEASURE as usize);
-    // Uses the shortest measurement: the machine may be busy now and idle later.
-    let mut each = Duration::MAX;
-    for _ in 0..TIMES {
-        let begin = Instant::now();
-        calls::txn(client, measure.clone()).await;
-        each = each.min(begin.elapsed() / MEASURE);
-    }
-    eprintln!("a read takes {each:?}");
-    let reads = long.as_nanos() / each.as_nanos().max(1);
-    let request = heavy(usize::try_from(reads).expect("a number of reads"));
+/// Stops the apply stage before a put, and returns that call once it is committed.
+async fn hold_apply(cluster: &Cluster, client: &Client) -> JoinHandle<i64> {
     let before = status(client).await.raft_applied_index;
-    let working = client.clone();
-    let work = tokio::spawn(async move { working.kv().txn(request).await.map(drop) });
+    before_entries(cluster, 0, "pause").await;
+    let writer = client.clone();
+    let held = tokio::spawn(async move { put(&writer, "held", "v").await });
     wait_until("it is committed", async || {
         status(client).await.raft_index > before
     })
     .await;
-    work
+    held
 }
 
-async fn renew(client: &Client, id: i64) -> Result<i64, Status> {
-    let request = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
-    let mut answers = client.lease().lease_keep_alive(request).await?.into_inner();
-    let answer = answers.next().await.expect("an answer to every request")?;
-    Ok(answer.ttl)
-}
-
-/// FG-09, LE-05: the answer to a lease renewal while the member applies an entry for six seconds.
+/// FG-09, LE-05: the answer to a lease renewal while the member cannot apply an entry.
 async fn renewed_meanwhile(gates: &str) -> (Result<i64, Status>, Duration) {
     let (cluster, client) = prepared(gates).await;
     grant(&client, 7, 600).await;
-    let work = busy(&client, Duration::from_secs(6)).await;
+    let held = hold_apply(&cluster, &client).await;
     let begin = Instant::now();
     let answer = renew(&client, 7).await;
     let took = begin.elapsed();
-    assert!(
-        !work.is_finished(),
-        "the entry was applied too soon: {took:?}"
-    );
     // The remaining time is known only for applied leases, so this call waits with and without the feature gate.
     let request = pb::LeaseTimeToLiveRequest { id: 7, keys: false };
     // Sent directly, because a client would retry.
     let endpoint = cluster.member(0).endpoint();
     let path = "/etcdserverpb.Lease/LeaseTimeToLive";
     let left = wire::call(endpoint, path, "application/grpc", None, &request).await;
-    assert!(!work.is_finished(), "the entry was applied too soon");
     assert_eq!(left.status, (Code::Unavailable as u32, LATE.to_owned()));
-    work.await.expect("no panic").expect("the entry");
+    before_entries(&cluster, 0, "off").await;
+    held.await.expect("the held put");
     assert_eq!(renew(&client, 7).await.expect("a renewal"), 600);
     (answer, took)
 }
@@ -110,6 +69,7 @@ async fn renewed_meanwhile(gates: &str) -> (Result<i64, Status>, Duration) {
 const LATE: &str = "etcdserver: request timed out, waiting for the applied index took too long";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
 async fn a_lease_is_renewed_while_apply_lags_unless_the_gate_is_off() {
     let _turn = measuring().await;
     let (answer, _took) = renewed_meanwhile("--feature-gates=FastLeaseKeepAlive=true").await;
@@ -130,7 +90,7 @@ async fn revoked_in_overload(gates: &str) -> Result<(), Status> {
     grant(&client, 7, 600).await;
     grant(&client, 8, 600).await;
     put(&client, "k", "v").await;
-    let work = busy(&client, Duration::from_secs(6)).await;
+    let held = hold_apply(&cluster, &client).await;
     let mut calls = tokio::task::JoinSet::new();
     let connections: Vec<Client> = (0..8)
         .map(|_| self::client(&cluster, WAIT_TIMEOUT))
@@ -143,12 +103,17 @@ async fn revoked_in_overload(gates: &str) -> Result<(), Status> {
             client.maintenance().alarm(request).await.map(drop)
         });
     }
-    let mut full = || async {
-        let status = status(&client).await;
-        let backlog = status.raft_index - status.raft_applied_index;
-        (backlog > BACKLOG_MAX).then_some(())
-    };
-    eventually("the backlog is full", WAIT_TIMEOUT, &mut full).await;
+    let committed = eventually(
+        "each call is refused or committed",
+        WAIT_TIMEOUT,
+        async || {
+            let refusals = sample(&cluster, 0, "ferrite_pacing_refusals_total").await as u64;
+            let status = status(&client).await;
+            let backlog = status.raft_index - status.raft_applied_index;
+            (backlog + refusals > 6_000).then_some(status.raft_index)
+        },
+    )
+    .await;
     let refused = async |call: Result<(), Status>| {
         let status = call.expect_err("too much waits already");
         (status.code(), status.message().to_owned())
@@ -160,11 +125,18 @@ async fn revoked_in_overload(gates: &str) -> Result<(), Status> {
     let request = requests::compaction(1);
     let compaction = client.kv().compact(request).await.map(drop);
     assert_eq!(refused(compaction).await, too_many);
-    assert!(!work.is_finished(), "the entry was applied too soon");
     // The call either fails at once, or waits for its turn to be applied.
     let request = pb::LeaseRevokeRequest { id: 7 };
-    let outcome = client.lease().lease_revoke(request).await.map(drop);
-    work.await.expect("no panic").expect("the entry");
+    let revoker = client.clone();
+    let revocation =
+        tokio::spawn(async move { revoker.lease().lease_revoke(request).await.map(drop) });
+    wait_until("the revocation is refused or committed", async || {
+        revocation.is_finished() || status(&client).await.raft_index > committed
+    })
+    .await;
+    before_entries(&cluster, 0, "off").await;
+    held.await.expect("the held put");
+    let outcome = revocation.await.expect("no panic");
     let mut taken = 0;
     while let Some(call) = calls.join_next().await {
         match call.expect("no panic") {
@@ -184,6 +156,7 @@ async fn revoked_in_overload(gates: &str) -> Result<(), Status> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
 async fn revocations_have_priority_in_overload_only_with_the_gate() {
     let _turn = measuring().await;
     let outcome = revoked_in_overload("--feature-gates=PriorityRequest=true").await;
