@@ -29,8 +29,12 @@ impl Identity {
 /// Decides whether a member waits because its data directory and its `--wal-dir` do not belong together. Each is a volume of its own,
 /// which can be late. The log would be applied to the database of another history.
 pub fn wait_for_volumes(database: Option<Identity>, log: Identity) -> Option<Wait> {
-    // A crash can leave the record beside the log without the last fork.
-    let fits = database?.cluster_id == log.cluster_id && database?.history.continues(log.history);
+    let database = database?;
+    // A crash of the forced member can leave the record beside its log without the fork.
+    let is_same_member =
+        (database.cluster_id, database.member_id) == (log.cluster_id, log.member_id);
+    let fits =
+        !database.contradicts(log) || (is_same_member && database.history.continues(log.history));
     (!fits).then(|| Wait {
         state: "start",
         reason: "--data-dir and --wal-dir have different histories or cluster IDs".into(),

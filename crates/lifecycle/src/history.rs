@@ -7,7 +7,7 @@
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, Member};
-use ferrite_proto::{LogIndex, MemberId, Revision};
+use ferrite_proto::{MemberId, Revision};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
@@ -47,12 +47,12 @@ impl History {
         !self.contradicts(earlier) || (is_fork && !differ(self.origin, earlier.origin))
     }
 
-    /// The history of the cluster that `--force-new-cluster` makes of a member whose log ends at `index`.
+    /// The history of the cluster that `--force-new-cluster` makes of a member. `nonce` tells the forks of copies apart.
     ///
     /// That member removes the others, but cannot remove those that have joined in its absence. The new mark keeps them out.
     #[must_use]
-    pub fn forked(self, id: MemberId, index: LogIndex) -> History {
-        let fork = |mark| digest([mark, id.0, index.0].map(u64::to_be_bytes).as_flattened());
+    pub fn forked(self, nonce: u64) -> History {
+        let fork = |mark| digest([mark, nonce].map(u64::to_be_bytes).as_flattened());
         History {
             origin: self.origin,
             mark: self.mark.map(fork),

@@ -1,8 +1,9 @@
 //! Which entry defines the mark of a history, and which members a fork admits.
 
+use ferrite_lifecycle::directory::{Identity, wait_for_volumes};
 use ferrite_lifecycle::history::{History, Introduction, Verdict, judge, mark_of};
 use ferrite_membership::{Cluster, Member};
-use ferrite_proto::{LogIndex, MemberId};
+use ferrite_proto::MemberId;
 
 /// Whether member 1 takes a mark from its own publication, if none of these members has published itself.
 fn defines_mark(members: &[u64], removed: &[u64]) -> bool {
@@ -35,7 +36,7 @@ fn a_fork_admits_old_members_only_to_tell_them_of_their_removal() {
         mark: Some(7),
         parent_mark: None,
     };
-    let fork = old.forked(MemberId(1), LogIndex(20));
+    let fork = old.forked(1);
     let mut cluster = Cluster::from_members(
         7,
         [Member {
@@ -55,7 +56,7 @@ fn a_fork_admits_old_members_only_to_tell_them_of_their_removal() {
     for (sender, history, expected) in [
         (2, old, Verdict::Admit),
         (3, old, Verdict::Refuse),
-        (3, old.forked(MemberId(2), LogIndex(20)), Verdict::Refuse),
+        (3, old.forked(2), Verdict::Refuse),
         (3, History::default().completed_by(fork), Verdict::Admit),
         (3, in_version_0_3, Verdict::Admit),
         (3, History::default(), Verdict::Admit),
@@ -63,10 +64,7 @@ fn a_fork_admits_old_members_only_to_tell_them_of_their_removal() {
         let verdict = judge(of(fork), &cluster, MemberId(sender), of(history));
         assert_eq!(verdict, expected, "member {sender} with {history:?}");
     }
-    let (second, sibling) = (
-        fork.forked(MemberId(1), LogIndex(30)),
-        old.forked(MemberId(2), LogIndex(20)),
-    );
+    let (second, sibling) = (fork.forked(1), old.forked(2));
     assert!(second.continues(fork) && !fork.continues(second) && !sibling.continues(fork));
     // The old cluster gives a fork no database, and does not tell it of a removal.
     assert!(old.contradicts(fork));
@@ -74,4 +72,20 @@ fn a_fork_admits_old_members_only_to_tell_them_of_their_removal() {
         judge(of(old), &cluster, MemberId(2), of(fork)),
         Verdict::Refuse
     );
+}
+
+#[test]
+fn only_the_forced_member_may_have_a_log_from_before_the_fork() {
+    let old = History {
+        mark: Some(7),
+        ..History::default()
+    };
+    let of = |id, history| Identity {
+        cluster_id: 1,
+        member_id: MemberId(id),
+        history,
+    };
+    let database = Some(of(1, old.forked(5)));
+    assert!(wait_for_volumes(database, of(1, old)).is_none());
+    assert!(wait_for_volumes(database, of(2, old)).is_some());
 }

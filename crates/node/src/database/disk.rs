@@ -94,6 +94,14 @@ impl Disk {
         }
     }
 
+    /// A number that differs between copies of a real disk. It is 0 on a simulated one, so that a seed repeats its run.
+    pub(crate) fn nonce(&self) -> io::Result<u64> {
+        match self.real {
+            Some(_) => getrandom::u64().map_err(io::Error::other),
+            None => Ok(0),
+        }
+    }
+
     /// Lets the paths lead to any directories again.
     pub fn unpin_directories(&self) {
         self.real.iter().for_each(|fs| fs.unpin_all());

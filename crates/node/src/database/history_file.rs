@@ -11,7 +11,7 @@ use ferrite_lifecycle::directory::{self, Identity};
 use ferrite_lifecycle::history::{History, mark_of};
 use ferrite_membership::Cluster;
 use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
-use ferrite_proto::{LogIndex, Term};
+use ferrite_proto::Term;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -204,10 +204,10 @@ impl HistoryFile {
         }
     }
 
-    /// Records that `--force-new-cluster` ends the log at `index`. This blocks. After an error, the member must not start.
-    pub(crate) fn fork(&self, index: LogIndex) -> io::Result<()> {
-        let id = self.identity().member_id;
-        self.update(|history| history.forked(id, index))
+    /// Records the history that `--force-new-cluster` begins. This blocks. After an error, the member must not start.
+    pub(crate) fn fork(&self) -> io::Result<()> {
+        let nonce = self.disk.nonce()? ^ self.identity().member_id.0;
+        self.update(|history| history.forked(nonce))
     }
 
     /// Changes the history. The change holds in memory even if the file cannot be written.
