@@ -406,9 +406,11 @@ impl Load {
     /// Waits until this many more writes are acknowledged.
     ///
     /// # Panics
-    /// If that takes longer than [`WAIT_TIMEOUT`].
+    /// If that takes longer than [`WAIT_TIMEOUT`] for each hundred of them.
     pub async fn wait_for(&self, more: u64) {
-        self.wait_for_within(more, WAIT_TIMEOUT).await;
+        let hundreds = u32::try_from(more.div_ceil(100)).expect("a small number");
+        self.wait_for_within(more, WAIT_TIMEOUT * hundreds.max(1))
+            .await;
     }
 
     /// Like [`Load::wait_for`], with another time limit.

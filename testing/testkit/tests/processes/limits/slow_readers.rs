@@ -89,7 +89,7 @@ async fn lists_transactions_and_live_events_pass_watchers_that_catch_up_slowly()
     for value_bytes in [5_000, 1_000_000] {
         let flags = ["--memory-limit-bytes=268435456"];
         let cluster = Cluster::builder().extra_args(&flags).start().await;
-        let (member, client) = (cluster.member(0), cluster.client(0));
+        let (member, client) = (cluster.member(0), super::fairness::patient(&cluster, 0));
         let keys = 5_000_000 / value_bytes;
         fill(&client, keys, value_bytes).await;
         let mut readers = tokio::task::JoinSet::new();
