@@ -13,6 +13,7 @@ use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 
 use crate::between_entries::ClientView;
+use crate::early_answers::EarlyAnswers;
 use crate::injected_bug::InjectedBug;
 use crate::member::{Running, Unfinished, name};
 use crate::model::CommitEvents;
@@ -544,7 +545,8 @@ impl World {
             return;
         };
         // As in the apply thread, watchers have the events of one step before the next one begins.
-        running.stages.apply.set_hub(running.hub.clone());
+        let (outlet, early_effects) = EarlyAnswers::new(running.hub.clone());
+        running.stages.apply.set_outlet(Box::new(outlet));
         for earlier in &mut running.batch_effects {
             (running.hub).publish(earlier.watch.drain(..), &mut Default::default());
         }
@@ -591,6 +593,12 @@ impl World {
         }
         if let Err(reason) = checked {
             self.fail(format!("{}: {reason}", name(member_index)));
+        }
+        let life = self.members[member_index].run;
+        for effects in early_effects.try_iter() {
+            if self.is_current_run(member_index, life) {
+                self.execute_apply(member_index, effects);
+            }
         }
     }
 

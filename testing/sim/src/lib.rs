@@ -14,6 +14,7 @@ mod clients;
 mod clock;
 mod damage;
 mod digest;
+mod early_answers;
 mod executor;
 mod faults;
 mod final_check;

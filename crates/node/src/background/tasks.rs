@@ -45,7 +45,11 @@ pub async fn publish(node: &Node) -> Result<(), Error> {
             node.history().own().touched(),
         );
         let outcome = match touched.await {
-            Ok(()) => node.propose(request).await,
+            Ok(()) => tokio::select! {
+                outcome = node.propose(request) => outcome,
+                // The snapshot may contain the request, and a repetition changes nothing.
+                () = node.published().installed.notified() => continue,
+            },
             Err(_) => Err(Error::Timeout),
         };
         match outcome {

@@ -8,6 +8,7 @@
 //! other inputs are held back in their order. From the decision to install a database until its end, no batch goes to the
 //! commit stage: the buffered changes belong to the old file.
 
+mod outlet;
 mod repair;
 
 use std::collections::VecDeque;
@@ -33,17 +34,18 @@ use super::commit_waiters::{CommitWaiters, Waiter};
 use super::compaction;
 use super::pacer::Pacer;
 use super::raft::{ApplyJob, Input as RaftInput};
-use crate::channel::mailbox::ReplyBatch;
 use crate::database::engine::DatabaseView;
 use crate::database::history_file::HistoryFile;
 use crate::database::metadata::DatabaseMetadata;
 use crate::state::leases::LeaseChange;
 use crate::state::publisher::Publisher;
 use crate::state::version;
-use crate::state::watch_hub::{WatchChange, WatchHub};
+use crate::state::watch_hub::WatchChange;
 use crate::state::{Event, ProposalResult};
+use outlet::Answered;
 use repair::RepairState;
 
+pub use outlet::Outlet;
 pub use repair::Order;
 
 /// Inputs of the stage.
@@ -179,8 +181,8 @@ pub struct ApplyStage {
     history: Arc<HistoryFile>,
     applier: Applier,
     publisher: Publisher,
-    /// Gets events in the middle of a batch. Without it, all events are among the effects.
-    hub: Option<WatchHub>,
+    outlet: Option<Box<dyn Outlet>>,
+    answered: Answered,
     /// The last published membership.
     cluster: Arc<Cluster>,
     params: Params,
@@ -233,14 +235,10 @@ impl ApplyStage {
             repair: RepairState::default(),
             applier,
             publisher,
-            hub: None,
+            outlet: None,
+            answered: Answered::new(now),
             params,
         }
-    }
-
-    /// Lets watchers follow the entries of a batch. The caller must publish the events of each step before the next step.
-    pub fn set_hub(&mut self, hub: WatchHub) {
-        self.hub = Some(hub);
     }
 
     /// Whether a snapshot's database is being installed.
@@ -296,6 +294,7 @@ impl ApplyStage {
     ) -> Result<Effects<R>, String> {
         let mut effects = Effects::default();
         let now = clock();
+        self.answered = Answered::new(now);
         let may_unblock = matches!(
             input,
             Input::Committed(_) | Input::Installed(_) | Input::Repair(_) | Input::Report(_)
@@ -440,8 +439,8 @@ impl ApplyStage {
         let mut done = 0;
         let mut now = clock();
         for entry in &job.entries {
-            // This entry may be slow, or compact the previous values of earlier events.
-            self.hand_over_events(effects);
+            let is_change = entry.entry_type != NORMAL_ENTRY;
+            self.hand_over(is_change, now, effects);
             failpoint(match entry.entry_type {
                 NORMAL_ENTRY => "beforeApplyOneEntryNormal",
                 _ => "beforeApplyOneConfChange",
@@ -467,7 +466,10 @@ impl ApplyStage {
             self.outcome(applied, now, answered_here, effects)?;
             self.publisher.state.set_position(self.applier.progress());
             seen(operation, success, took);
-            if has_attributes || entry.entry_type != NORMAL_ENTRY {
+            if is_change {
+                self.answered.hold_change(entry.index, effects);
+            }
+            if has_attributes || is_change {
                 effects.raft.push(RaftInput::Membership(
                     entry.index,
                     Arc::clone(&self.cluster),
@@ -497,12 +499,6 @@ impl ApplyStage {
             effects.raft.push(RaftInput::Applied(job.responses));
         }
         Ok(())
-    }
-
-    fn hand_over_events<R>(&self, effects: &mut Effects<R>) {
-        if let Some(hub) = self.hub.as_ref().filter(|_| !effects.watch.is_empty()) {
-            hub.publish(effects.watch.drain(..), &mut ReplyBatch::default());
-        }
     }
 
     /// Marks the state for a `.snap` file at the same entries as etcd, whatever the batches of the commit stage contain.
@@ -767,7 +763,7 @@ impl ApplyStage {
         if let Some(version) = found.version() {
             version::check_program(version).map_err(|error| error.to_string())?;
         }
-        let before = self.applier.cluster();
+        let (before, previous) = (self.applier.cluster(), self.applier.progress().index);
         let cluster = Cluster {
             max_learners: before.max_learners,
             ..found.cluster(before.id)
@@ -808,6 +804,8 @@ impl ApplyStage {
             Arc::clone(&self.cluster),
         ));
         effects.replace_peers = true;
+        self.answered.hold_change(previous + 1, effects);
+        self.publisher.state.installed.notify_waiters();
         effects.watch.push(WatchChange::SnapshotInstalled(Revision(
             self.applier.store().current_revision(),
         )));

@@ -7,12 +7,15 @@ use ferrite_injected_bugs::invariant;
 use ferrite_membership::Cluster;
 use ferrite_proto::etcdserverpb::{AlarmMember, AlarmType};
 use parking_lot::RwLock;
+use tokio::sync::Notify;
 
 /// Copies for readers. The apply thread owns the state itself.
 pub struct AppliedState {
     cluster: RwLock<Arc<Cluster>>,
     alarms: RwLock<Arc<Alarms>>,
     position: RwLock<AppliedPosition>,
+    /// Signalled when a database was installed. The requests that it contains get no answer.
+    pub(crate) installed: Notify,
 }
 
 impl AppliedState {
@@ -22,6 +25,7 @@ impl AppliedState {
             cluster: RwLock::new(Arc::new(applier.cluster().clone())),
             alarms: RwLock::new(Arc::new(applier.alarms().clone())),
             position: RwLock::new(applier.progress()),
+            installed: Notify::new(),
         }
     }
 

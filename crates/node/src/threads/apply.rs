@@ -10,8 +10,8 @@ use ferrite_membership::{Change, Cluster};
 use ferrite_metrics::{Metrics, Operation};
 use ferrite_mvcc::CompactionProgress;
 use ferrite_peer::Transport;
-use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::{AlarmMember, AlarmType};
+use ferrite_proto::{LogIndex, MemberId};
 
 use super::links::Links;
 use super::raft::RaftThread;
@@ -19,12 +19,13 @@ use super::{OnFatal, hash};
 use crate::channel::mailbox::ReplyBatch;
 use crate::channel::queue::QueueState;
 use crate::channel::shared_stage::SharedStage;
-use crate::stage::apply::{ApplyStage, Effects, Input as ApplyInput};
+use crate::stage::apply::{ApplyStage, Effects, Input as ApplyInput, Outlet};
 use crate::stage::raft::Input;
-use crate::state::ReadWaiter;
 use crate::state::ids::hex;
 use crate::state::leases::LeaseChange;
 use crate::state::version::major_minor;
+use crate::state::watch_hub::WatchHub;
+use crate::state::{ProposalResult, ReadWaiter};
 
 /// Sets the metric of the cluster version.
 pub(crate) fn set_version_metric(metrics: &Metrics, cluster: &Cluster) {
@@ -45,6 +46,23 @@ pub(crate) fn set_alarm_metrics(metrics: &Metrics, alarms: &Alarms) {
         .iter()
         .map(|(member, kind)| vec![member.as_str(), *kind]);
     metrics.alarms.set_only(raised);
+}
+
+impl Outlet for Links {
+    fn hub(&self) -> &WatchHub {
+        &self.hub
+    }
+
+    fn answer(&self, answers: Vec<(u64, ProposalResult)>, index: LogIndex) {
+        (self.commit_times).applied(index, answers.iter().map(|(id, _)| *id));
+        let mut replies = ReplyBatch::default();
+        for (waiter, answer) in self.waiters.take_all(answers) {
+            waiter.send_in(&mut replies, answer);
+        }
+        for reader in self.applied.advance(index) {
+            reader.send_in(&mut replies, Ok(()));
+        }
+    }
 }
 
 /// The state and the channels of the thread.
@@ -72,7 +90,7 @@ pub struct ApplyThread {
 impl ApplyThread {
     /// Runs until the queue is closed.
     pub fn run(mut self) {
-        self.stage.set_hub(self.links.hub.clone());
+        self.stage.set_outlet(Box::new(self.links.clone()));
         let mut batch = VecDeque::new();
         while self
             .links

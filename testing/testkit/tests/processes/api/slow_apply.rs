@@ -115,6 +115,41 @@ async fn a_lease_has_its_deadline_in_the_middle_of_a_batch() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs failpoints"]
+async fn clients_are_answered_in_the_middle_of_a_batch() {
+    let _turn = beside_others().await;
+    // A grant is answered however short the batch has been.
+    for (is_grant, before_each) in [(true, "off"), (false, r#"sleep("20ms")"#)] {
+        let (cluster, leader, follower) = three_members().await;
+        let (slow, quick) = (cluster.client(leader), cluster.client(follower));
+        cluster
+            .member(leader)
+            .await_log("cluster version is updated")
+            .await;
+        put(&slow, "applied", "v").await;
+        // The entries that arrive during one sync form a batch.
+        let address = failpoints::address(cluster.member(leader)).await;
+        failpoints::set(&address, "walBeforeSync", "pause");
+        before_entries(&cluster, leader, &format!("2*{before_each}->{FOR_EVER}")).await;
+        put(&quick, "first", "v").await;
+        let before = calls::status(&quick).await.raft_index;
+        let call = tokio::spawn(async move {
+            match is_grant {
+                true => calls::grant(&slow, 1, TTL).await,
+                false => put(&slow, "second", "v").await,
+            }
+        });
+        wait_until("it is committed", async || {
+            calls::status(&quick).await.raft_index > before
+        })
+        .await;
+        put(&quick, "never applied", "v").await;
+        failpoints::set(&address, "walBeforeSync", "off");
+        call.await.expect("an answer");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
 async fn an_expiry_spares_a_new_lease_with_the_same_id() {
     let _turn = beside_others().await;
     let builder = Cluster::builder().members(3);

@@ -205,3 +205,26 @@ async fn a_leader_whose_disk_hangs_at_the_commit_of_a_change_is_replaced() {
     )
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_member_whose_publication_is_inside_its_snapshot_does_not_wait_for_an_answer() {
+    let _turn = beside_others().await;
+    let builder = with_failpoints(3).snapshot_count(10).catchup_entries(5);
+    let cluster = builder.election_ms(crate::STABLE_ELECTION_MS).start().await;
+    let leader = cluster.leader().await;
+    let (client, member) = (cluster.client(leader), cluster.member((leader + 1) % 3));
+    for _ in 0..3 {
+        member.kill9();
+        for _ in 0..30 {
+            put(&client, "k", "v").await;
+        }
+        calls::compact(&client, put(&client, "k", "v").await).await;
+        let load = ferrite_testkit::Workload::new().start(&cluster);
+        member.start();
+        member.ready(ferrite_testkit::WAIT_TIMEOUT).await;
+        drop(load.stop().await);
+        assert!(!member.log_contains("failed to publish"));
+    }
+    assert!(member.log_contains("applied snapshot"));
+}
