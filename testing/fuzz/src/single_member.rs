@@ -206,7 +206,7 @@ impl SingleMember {
             } else if let Some(input) = self.apply_in.pop_front() {
                 let now = self.now;
                 let effects = (self.stages.apply)
-                    .step(input, || now, |_| true, |_, _, _| {})
+                    .step(input, || now, |_| true, |_, _, _| {}, |_| {})
                     .map_err(Stopped::Apply)?;
                 self.applied(effects);
             } else if let Some(input) = self.commit_in.pop_front() {

@@ -13,7 +13,6 @@ use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 
 use crate::between_entries::ClientView;
-use crate::early_answers::EarlyAnswers;
 use crate::injected_bug::InjectedBug;
 use crate::member::{Running, Unfinished, name};
 use crate::model::CommitEvents;
@@ -545,8 +544,7 @@ impl World {
             return;
         };
         // As in the apply thread, watchers have the events of one step before the next one begins.
-        let (outlet, early_effects) = EarlyAnswers::new(running.hub.clone());
-        running.stages.apply.set_outlet(Box::new(outlet));
+        running.stages.apply.set_hub(running.hub.clone());
         for earlier in &mut running.batch_effects {
             (running.hub).publish(earlier.watch.drain(..), &mut Default::default());
         }
@@ -568,11 +566,24 @@ impl World {
         };
         let waiting = &running.waiting;
         let stage = &mut running.stages.apply;
-        let effects = match stage.step(input, || now, |id| waiting.contains(&id), after_entry) {
+        let (earlier, hub) = (&mut running.batch_effects, &running.hub);
+        let mut has_installed = false;
+        let execute = |effects: &mut apply::Effects<u64>| {
+            has_installed |= effects.replace_peers;
+            hub.publish(effects.watch.drain(..), &mut Default::default());
+            earlier.push(std::mem::take(effects));
+        };
+        let effects = match stage.step(
+            input,
+            || now,
+            |id| waiting.contains(&id),
+            after_entry,
+            execute,
+        ) {
             Ok(effects) => effects,
             Err(reason) => return self.cannot_apply(member_index, &reason),
         };
-        if effects.replace_peers {
+        if has_installed || effects.replace_peers {
             checked = checked.and_then(|()| view.check(model));
             running.compacted_in_database = stage.applier().store().compact_revision();
             running.from_database = stage.applier().progress().index;
@@ -593,12 +604,6 @@ impl World {
         }
         if let Err(reason) = checked {
             self.fail(format!("{}: {reason}", name(member_index)));
-        }
-        let life = self.members[member_index].run;
-        for effects in early_effects.try_iter() {
-            if self.is_current_run(member_index, life) {
-                self.execute_apply(member_index, effects);
-            }
         }
     }
 

@@ -14,7 +14,6 @@ mod clients;
 mod clock;
 mod damage;
 mod digest;
-mod early_answers;
 mod executor;
 mod faults;
 mod final_check;

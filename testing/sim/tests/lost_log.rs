@@ -109,7 +109,13 @@ impl Group {
             for job in effects.apply {
                 let applied = stages
                     .apply
-                    .step(apply::Input::Apply(job), || now, |_| false, |_, _, _| {})
+                    .step(
+                        apply::Input::Apply(job),
+                        || now,
+                        |_| false,
+                        |_, _, _| {},
+                        |_| {},
+                    )
                     .expect("entries");
                 own.extend(applied.raft);
             }
@@ -192,7 +198,7 @@ impl Group {
             let committed = apply::Input::Committed(index);
             let _nothing: apply::Effects<u64> = stages
                 .apply
-                .step(committed, || now, |_| false, |_, _, _| {})
+                .step(committed, || now, |_| false, |_, _, _| {}, |_| {})
                 .expect("it goes on");
         }
     }

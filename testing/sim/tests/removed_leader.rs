@@ -80,7 +80,13 @@ impl Two {
             for job in effects.apply {
                 let applied = stages
                     .apply
-                    .step(apply::Input::Apply(job), || now, |_| false, |_, _, _| {})
+                    .step(
+                        apply::Input::Apply(job),
+                        || now,
+                        |_| false,
+                        |_, _, _| {},
+                        |_| {},
+                    )
                     .expect("entries");
                 own.extend(applied.raft);
             }

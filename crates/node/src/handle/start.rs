@@ -95,7 +95,6 @@ impl Node {
         let log = log_thread(stages.log, &links, &raft, &transport, &on_fatal);
         let commit = commit_thread(stages.commit, &links, &on_fatal);
         let apply = ApplyThread {
-            stage: stages.apply,
             links: links.clone(),
             raft: raft.clone(),
             transport: transport.clone(),
@@ -111,7 +110,7 @@ impl Node {
                 own.run().into_iter().for_each(RaftThread::end)
             })?,
             wal: spawn("wal", move || log.run())?,
-            apply: spawn("apply", move || apply.run())?,
+            apply: spawn("apply", move || apply.run(stages.apply))?,
             commit: spawn("commit", move || commit.run())?,
         };
         let node = Node(Arc::new(Inner {

@@ -37,10 +37,6 @@ pub const EXCESS_PERIOD: Duration = Duration::from_millis(250);
 /// Such periods in a row with an excess that make an overload. The backlog of a pause or an election arrives in fewer.
 pub const EXCESS_PERIODS: usize = 8;
 
-/// Time for which the apply stage collects the answers of a batch, so that they share a wake-up. It is far below any timeout,
-/// and adds at most 100 wake-ups a second.
-pub const ANSWER_DELAY_MAX: Duration = Duration::from_millis(10);
-
 /// An operator's rate lets this much of itself pass at once, so that a client below the rate never waits.
 pub const RATE_BURST: Duration = Duration::from_secs(1);
 /// One request uses up at most this much of a rate, which keeps the arithmetic of times in range.

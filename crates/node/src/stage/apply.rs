@@ -8,7 +8,6 @@
 //! other inputs are held back in their order. From the decision to install a database until its end, no batch goes to the
 //! commit stage: the buffered changes belong to the old file.
 
-mod outlet;
 mod repair;
 
 use std::collections::VecDeque;
@@ -26,7 +25,7 @@ use ferrite_membership::{Change, Cluster, Version};
 use ferrite_metrics::Operation;
 use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_mvcc::{CompactionProgress, HashJob, RequestError};
-use ferrite_proto::raftpb::{EntryType, Snapshot};
+use ferrite_proto::raftpb::{Entry, EntryType, Snapshot};
 use ferrite_proto::{LogIndex, Revision};
 
 use super::commit::{CommitJob, Input as CommitInput, Report, SnapshotPoint};
@@ -34,19 +33,32 @@ use super::commit_waiters::{CommitWaiters, Waiter};
 use super::compaction;
 use super::pacer::Pacer;
 use super::raft::{ApplyJob, Input as RaftInput};
+use crate::channel::mailbox::ReplyBatch;
 use crate::database::engine::DatabaseView;
 use crate::database::history_file::HistoryFile;
 use crate::database::metadata::DatabaseMetadata;
 use crate::state::leases::LeaseChange;
 use crate::state::publisher::Publisher;
 use crate::state::version;
-use crate::state::watch_hub::WatchChange;
+use crate::state::watch_hub::{WatchChange, WatchHub};
 use crate::state::{Event, ProposalResult};
-use outlet::Answered;
 use repair::RepairState;
 
-pub use outlet::Outlet;
 pub use repair::Order;
+
+/// The first byte of a put: the key of the field `put`. Members encode fields in the order of their numbers, and the header has a
+/// higher one.
+const PUT_FIRST_BYTE: u8 = (4 << 3) | 2;
+
+fn is_put(entry: &Entry) -> bool {
+    entry.entry_type == NORMAL_ENTRY && entry.data.first() == Some(&PUT_FIRST_BYTE)
+}
+
+/// The callbacks of [`ApplyStage::step`].
+struct Caller<S, E> {
+    seen: S,
+    execute: E,
+}
 
 /// Inputs of the stage.
 pub enum Input {
@@ -181,8 +193,8 @@ pub struct ApplyStage {
     history: Arc<HistoryFile>,
     applier: Applier,
     publisher: Publisher,
-    outlet: Option<Box<dyn Outlet>>,
-    answered: Answered,
+    /// Gets events in the middle of a batch. Without it, all events are among the effects.
+    hub: Option<WatchHub>,
     /// The last published membership.
     cluster: Arc<Cluster>,
     params: Params,
@@ -235,10 +247,14 @@ impl ApplyStage {
             repair: RepairState::default(),
             applier,
             publisher,
-            outlet: None,
-            answered: Answered::new(now),
+            hub: None,
             params,
         }
+    }
+
+    /// Lets watchers follow the entries of a batch. The caller must publish the events of each step before the next step.
+    pub fn set_hub(&mut self, hub: WatchHub) {
+        self.hub = Some(hub);
     }
 
     /// Whether a snapshot's database is being installed.
@@ -283,6 +299,9 @@ impl ApplyStage {
     /// this member waits for a request ID. `seen` is called after every entry is applied and published, with its
     /// operation, its success and its duration.
     ///
+    /// `execute` may take the effects so far before each entry, because that entry may be slow. Only the puts of a batch share
+    /// their effects with the entries before them: the work for a put does not grow with the store.
+    ///
     /// # Errors
     /// Why the member must stop.
     pub fn step<R>(
@@ -290,11 +309,12 @@ impl ApplyStage {
         input: Input,
         clock: impl Fn() -> Instant,
         answered_here: impl Fn(u64) -> bool,
-        mut seen: impl FnMut(Option<Operation>, bool, Duration),
+        seen: impl FnMut(Option<Operation>, bool, Duration),
+        execute: impl FnMut(&mut Effects<R>),
     ) -> Result<Effects<R>, String> {
         let mut effects = Effects::default();
         let now = clock();
-        self.answered = Answered::new(now);
+        let mut caller = Caller { seen, execute };
         let may_unblock = matches!(
             input,
             Input::Committed(_) | Input::Installed(_) | Input::Repair(_) | Input::Report(_)
@@ -305,12 +325,19 @@ impl ApplyStage {
             }
             self.held.push_back(input);
         } else {
-            self.handle_input(input, now, &clock, &answered_here, &mut seen, &mut effects)?;
+            self.handle_input(
+                input,
+                now,
+                &clock,
+                &answered_here,
+                &mut caller,
+                &mut effects,
+            )?;
         }
         while !self.is_blocked()
             && let Some(next) = self.held.pop_front()
         {
-            self.handle_input(next, now, &clock, &answered_here, &mut seen, &mut effects)?;
+            self.handle_input(next, now, &clock, &answered_here, &mut caller, &mut effects)?;
         }
         self.replace_if_ready(now, &mut effects);
         Ok(effects)
@@ -340,11 +367,14 @@ impl ApplyStage {
         now: Instant,
         clock: &impl Fn() -> Instant,
         answered_here: &impl Fn(u64) -> bool,
-        seen: &mut impl FnMut(Option<Operation>, bool, Duration),
+        caller: &mut Caller<
+            impl FnMut(Option<Operation>, bool, Duration),
+            impl FnMut(&mut Effects<R>),
+        >,
         effects: &mut Effects<R>,
     ) -> Result<(), String> {
         match input {
-            Input::Apply(job) => self.apply(job, clock, answered_here, seen, effects),
+            Input::Apply(job) => self.apply(job, clock, answered_here, caller, effects),
             Input::Install(snapshot) => {
                 self.install(&snapshot, now, effects);
                 Ok(())
@@ -427,7 +457,10 @@ impl ApplyStage {
         job: ApplyJob,
         clock: &impl Fn() -> Instant,
         answered_here: &impl Fn(u64) -> bool,
-        seen: &mut impl FnMut(Option<Operation>, bool, Duration),
+        caller: &mut Caller<
+            impl FnMut(Option<Operation>, bool, Duration),
+            impl FnMut(&mut Effects<R>),
+        >,
         effects: &mut Effects<R>,
     ) -> Result<(), String> {
         invariant!(
@@ -439,8 +472,10 @@ impl ApplyStage {
         let mut done = 0;
         let mut now = clock();
         for entry in &job.entries {
-            let is_change = entry.entry_type != NORMAL_ENTRY;
-            self.hand_over(is_change, now, effects);
+            if effects.progress.is_some() && (done == 0 || !is_put(entry)) {
+                (caller.execute)(effects);
+            }
+            self.hand_over_events(effects);
             failpoint(match entry.entry_type {
                 NORMAL_ENTRY => "beforeApplyOneEntryNormal",
                 _ => "beforeApplyOneConfChange",
@@ -465,11 +500,9 @@ impl ApplyStage {
             }
             self.outcome(applied, now, answered_here, effects)?;
             self.publisher.state.set_position(self.applier.progress());
-            seen(operation, success, took);
-            if is_change {
-                self.answered.hold_change(entry.index, effects);
-            }
-            if has_attributes || is_change {
+            effects.progress = Some(self.applier.progress());
+            (caller.seen)(operation, success, took);
+            if has_attributes || entry.entry_type != NORMAL_ENTRY {
                 effects.raft.push(RaftInput::Membership(
                     entry.index,
                     Arc::clone(&self.cluster),
@@ -499,6 +532,12 @@ impl ApplyStage {
             effects.raft.push(RaftInput::Applied(job.responses));
         }
         Ok(())
+    }
+
+    fn hand_over_events<R>(&self, effects: &mut Effects<R>) {
+        if let Some(hub) = self.hub.as_ref().filter(|_| !effects.watch.is_empty()) {
+            hub.publish(effects.watch.drain(..), &mut ReplyBatch::default());
+        }
     }
 
     /// Marks the state for a `.snap` file at the same entries as etcd, whatever the batches of the commit stage contain.
@@ -763,7 +802,7 @@ impl ApplyStage {
         if let Some(version) = found.version() {
             version::check_program(version).map_err(|error| error.to_string())?;
         }
-        let (before, previous) = (self.applier.cluster(), self.applier.progress().index);
+        let before = self.applier.cluster();
         let cluster = Cluster {
             max_learners: before.max_learners,
             ..found.cluster(before.id)
@@ -804,7 +843,6 @@ impl ApplyStage {
             Arc::clone(&self.cluster),
         ));
         effects.replace_peers = true;
-        self.answered.hold_change(previous + 1, effects);
         self.publisher.state.installed.notify_waiters();
         effects.watch.push(WatchChange::SnapshotInstalled(Revision(
             self.applier.store().current_revision(),

@@ -8,10 +8,10 @@ use ferrite_apply::Alarms;
 use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::{Change, Cluster};
 use ferrite_metrics::{Metrics, Operation};
-use ferrite_mvcc::CompactionProgress;
+use ferrite_mvcc::{CompactionProgress, Store};
 use ferrite_peer::Transport;
+use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::{AlarmMember, AlarmType};
-use ferrite_proto::{LogIndex, MemberId};
 
 use super::links::Links;
 use super::raft::RaftThread;
@@ -19,13 +19,12 @@ use super::{OnFatal, hash};
 use crate::channel::mailbox::ReplyBatch;
 use crate::channel::queue::QueueState;
 use crate::channel::shared_stage::SharedStage;
-use crate::stage::apply::{ApplyStage, Effects, Input as ApplyInput, Outlet};
+use crate::stage::apply::{ApplyStage, Effects, Input as ApplyInput};
 use crate::stage::raft::Input;
+use crate::state::ReadWaiter;
 use crate::state::ids::hex;
 use crate::state::leases::LeaseChange;
 use crate::state::version::major_minor;
-use crate::state::watch_hub::WatchHub;
-use crate::state::{ProposalResult, ReadWaiter};
 
 /// Sets the metric of the cluster version.
 pub(crate) fn set_version_metric(metrics: &Metrics, cluster: &Cluster) {
@@ -48,27 +47,8 @@ pub(crate) fn set_alarm_metrics(metrics: &Metrics, alarms: &Alarms) {
     metrics.alarms.set_only(raised);
 }
 
-impl Outlet for Links {
-    fn hub(&self) -> &WatchHub {
-        &self.hub
-    }
-
-    fn answer(&self, answers: Vec<(u64, ProposalResult)>, index: LogIndex) {
-        (self.commit_times).applied(index, answers.iter().map(|(id, _)| *id));
-        let mut replies = ReplyBatch::default();
-        for (waiter, answer) in self.waiters.take_all(answers) {
-            waiter.send_in(&mut replies, answer);
-        }
-        for reader in self.applied.advance(index) {
-            reader.send_in(&mut replies, Ok(()));
-        }
-    }
-}
-
 /// The state and the channels of the thread.
 pub struct ApplyThread {
-    /// The stage.
-    pub stage: ApplyStage,
     /// The queues and the shared state.
     pub links: Links,
     /// Receives the applied entries.
@@ -89,25 +69,25 @@ pub struct ApplyThread {
 
 impl ApplyThread {
     /// Runs until the queue is closed.
-    pub fn run(mut self) {
-        self.stage.set_outlet(Box::new(self.links.clone()));
-        let mut batch = VecDeque::new();
-        while self
-            .links
-            .apply
-            .recv_batch(&mut batch, self.stage.deadline())
-            == QueueState::Open
-        {
-            if let Err(reason) = self.take(&mut batch) {
+    pub fn run(mut self, mut stage: ApplyStage) {
+        stage.set_hub(self.links.hub.clone());
+        let (mut batch, links) = (VecDeque::new(), self.links.clone());
+        while self.links.apply.recv_batch(&mut batch, stage.deadline()) == QueueState::Open {
+            if let Err(reason) = self.take(&mut stage, &links, &mut batch) {
                 return self.on_fatal.report(reason);
             }
         }
     }
 
-    fn take(&mut self, batch: &mut VecDeque<ApplyInput>) -> Result<(), String> {
+    fn take(
+        &mut self,
+        stage: &mut ApplyStage,
+        links: &Links,
+        batch: &mut VecDeque<ApplyInput>,
+    ) -> Result<(), String> {
         for command in batch.drain(..) {
-            let waiters = &self.links.waiters;
-            let (metrics, slow) = (&self.links.metrics, self.warn_apply);
+            let waiters = &links.waiters;
+            let (metrics, slow) = (&links.metrics, self.warn_apply);
             let seen = |operation: Option<Operation>, success, took| {
                 if let Some(operation) = operation {
                     metrics.apply.observe(operation, success, took);
@@ -116,18 +96,24 @@ impl ApplyThread {
                     }
                 }
             };
-            let effects =
-                self.stage
-                    .step(command, Instant::now, |id| waiters.is_waiting(id), seen)?;
-            metrics.installing.set(self.stage.is_installing().into());
-            self.execute(effects);
+            let store = Arc::clone(stage.applier().store());
+            let execute = |effects: &mut _| self.execute(std::mem::take(effects), &store);
+            let effects = stage.step(
+                command,
+                Instant::now,
+                |id| waiters.is_waiting(id),
+                seen,
+                execute,
+            )?;
+            metrics.installing.set(stage.is_installing().into());
+            self.execute(effects, stage.applier().store());
         }
         let started = Instant::now();
-        let effects = self.stage.handle_timeout(Instant::now);
+        let effects = stage.handle_timeout(Instant::now);
         if let Some(progress) = effects.compacted {
             self.count_compaction(progress, started);
         }
-        self.execute(effects);
+        self.execute(effects, stage.applier().store());
         Ok(())
     }
 
@@ -191,7 +177,7 @@ impl ApplyThread {
         }
     }
 
-    fn execute(&mut self, effects: Effects<ReadWaiter>) {
+    fn execute(&mut self, effects: Effects<ReadWaiter>, store: &Arc<Store>) {
         let cluster = effects.cluster;
         if let Some(cluster) = &cluster {
             set_version_metric(&self.links.metrics, cluster);
@@ -246,8 +232,7 @@ impl ApplyThread {
             self.raft.push_all(raft);
         }
         for job in effects.hashes {
-            let store = Arc::clone(self.stage.applier().store());
-            hash::spawn(job, store, self.links.pacer.clone());
+            hash::spawn(job, Arc::clone(store), self.links.pacer.clone());
         }
         for reply in effects.flushed {
             let _gone = reply.send(());

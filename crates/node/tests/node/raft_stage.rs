@@ -381,6 +381,30 @@ fn a_successor_campaigns_when_it_has_applied_a_change_unless_that_has_taken_long
 }
 
 #[test]
+fn a_new_leader_takes_a_change_when_its_earlier_log_is_committed() {
+    for is_committed in [false, true] {
+        let mut stage = Led::new(3).stage;
+        settle(&mut stage, propose(Term(1), 1));
+        settle(&mut stage, Input::EndTerm(Term(1)));
+        settle(
+            &mut stage,
+            message(MessageType::MsgVoteResp, MemberId(2), Term(2)),
+        );
+        if is_committed {
+            let mut stored =
+                fixtures::message(MessageType::MsgAppResp, MemberId(2), MemberId(1), Term(2));
+            stored.index = stage.leadership().last_index;
+            settle(&mut stage, Input::Peer(stored));
+        }
+        let jobs = stage
+            .step([Input::ProposeConfChange(removal_of(MemberId(3)))])
+            .persist;
+        let is_taken = jobs[0].entries[0].entry_type() == EntryType::EntryConfChange;
+        assert_eq!(is_taken, is_committed);
+    }
+}
+
+#[test]
 fn an_entry_is_applied_only_when_the_term_of_its_commit_is_stored() {
     let mut stage = stage((1..=5).map(MemberId).collect());
     let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));

@@ -308,7 +308,7 @@ fn a_member_reports_installing_until_the_snapshot_is_loaded() {
     let stages = assemble::<()>(&config, recovered, 1, 1 << 32, now).expect("stages");
     let mut apply = stages.apply;
     let mut step = |input: apply::Input| {
-        let stepped = apply.step::<()>(input, || now, |_| false, |_, _, _| {});
+        let stepped = apply.step::<()>(input, || now, |_| false, |_, _, _| {}, |_| {});
         let effects = stepped.expect("it goes on");
         (effects, apply.is_installing())
     };
@@ -336,7 +336,7 @@ fn a_repair_without_entries_to_replay_refuses_a_database_that_lacks_revisions() 
         let mut step = |input| {
             let effects = stages
                 .apply
-                .step::<()>(input, || now, |_| false, |_, _, _| {});
+                .step::<()>(input, || now, |_| false, |_, _, _| {}, |_| {});
             (
                 effects.expect("it goes on").commit,
                 stages.apply.applier().progress().index,

@@ -43,7 +43,13 @@ impl<S: Storage> Raft<S> {
 
     /// Whether the change is allowed now: no other change may be pending, and a joint configuration can only be left.
     fn may_change(&self, change: &ConfChangeV2) -> bool {
-        let pending = self.pending_conf_index > self.log.applied.max(self.config_index);
+        let known = self.log.applied.max(self.config_index);
+        // A new leader takes its whole log for pending. Once that is committed, only real changes count: its clients may see
+        // those entries applied before this core does.
+        let has_no_change =
+            || (self.log.find_from(known + 1, codec::is_conf_change)).is_ok_and(|it| it.is_empty());
+        let pending = self.pending_conf_index > known
+            && (self.pending_conf_index > self.log.committed || !has_no_change());
         let leaves = change.changes.is_empty();
         debug_assert!(codec::plan(change) != Ok(Plan::LeaveJoint) || leaves);
         !pending && self.trk.config.voters.is_joint() == leaves

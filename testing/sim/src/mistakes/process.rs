@@ -390,10 +390,11 @@ pub(crate) fn run_until_idle(
             .raft_in
             .extend(written.persisted.into_iter().map(Input::Persisted));
         while let Some(input) = running.apply_in.pop_front() {
-            let effects = running
-                .stages
-                .apply
-                .step(input, || now, |_| true, |_, _, _| {})?;
+            let effects =
+                running
+                    .stages
+                    .apply
+                    .step(input, || now, |_| true, |_, _, _| {}, |_| {})?;
             execute_apply(running, effects, output)?;
         }
         let effects = running.stages.apply.handle_timeout(|| now);

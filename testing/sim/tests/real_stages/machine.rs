@@ -197,7 +197,7 @@ impl Machine {
         emitted: &mut Emitted,
     ) -> Result<(), String> {
         let stage = &mut self.stages().apply;
-        let mut all = vec![stage.step(input, || setup.now, |_| true, |_, _, _| {})?];
+        let mut all = vec![stage.step(input, || setup.now, |_| true, |_, _, _| {}, |_| {})?];
         if setup.commits {
             all.push(stage.handle_timeout(|| setup.now + Duration::from_secs(60)));
         }

@@ -147,10 +147,12 @@ impl<R> RaftStage<R> {
         change: &ConfChange,
         effects: &mut Effects<R>,
     ) {
-        let applied = seen.index.min(self.raw.basic_status().applied);
+        let pending = self.raw.pending_conf_index();
+        let known = self.raw.basic_status().applied.max(self.raw.config_index());
         match self.raw.is_leader()
             && self.raw.term() == seen.term
-            && self.raw.pending_conf_index() <= applied
+            && pending <= seen.index
+            && pending.min(self.changes.last) <= known
         {
             true => self.propose_change(change, effects),
             false => effects.dropped.push(change.id),

@@ -117,8 +117,7 @@ async fn a_lease_has_its_deadline_in_the_middle_of_a_batch() {
 #[ignore = "needs failpoints"]
 async fn clients_are_answered_in_the_middle_of_a_batch() {
     let _turn = beside_others().await;
-    // A grant is answered however short the batch has been.
-    for (is_grant, before_each) in [(true, "off"), (false, r#"sleep("20ms")"#)] {
+    for is_grant in [true, false] {
         let (cluster, leader, follower) = three_members().await;
         let (slow, quick) = (cluster.client(leader), cluster.client(follower));
         cluster
@@ -129,7 +128,7 @@ async fn clients_are_answered_in_the_middle_of_a_batch() {
         // The entries that arrive during one sync form a batch.
         let address = failpoints::address(cluster.member(leader)).await;
         failpoints::set(&address, "walBeforeSync", "pause");
-        before_entries(&cluster, leader, &format!("2*{before_each}->{FOR_EVER}")).await;
+        before_entries(&cluster, leader, &format!("2*off->{FOR_EVER}")).await;
         put(&quick, "first", "v").await;
         let before = calls::status(&quick).await.raft_index;
         let call = tokio::spawn(async move {
@@ -142,7 +141,7 @@ async fn clients_are_answered_in_the_middle_of_a_batch() {
             calls::status(&quick).await.raft_index > before
         })
         .await;
-        put(&quick, "never applied", "v").await;
+        calls::delete(&quick, "never applied").await;
         failpoints::set(&address, "walBeforeSync", "off");
         call.await.expect("an answer");
     }
