@@ -29,6 +29,9 @@ pub struct Record {
     pub identity: Identity,
     /// The log began empty, and not with a bootstrap or a restore.
     has_joined: bool,
+    /// The term in which this member has executed `--force-new-cluster`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    fork_term: Option<Term>,
 }
 
 fn path(config: &Config) -> PathBuf {
@@ -149,6 +152,7 @@ impl HistoryFile {
             record: Mutex::new(Record {
                 identity,
                 has_joined,
+                fork_term: earlier.and_then(|it| it.fork_term),
             }),
             saved: Mutex::new(vec![saved]),
             sees_beginning,
@@ -205,9 +209,16 @@ impl HistoryFile {
     }
 
     /// Records the history that `--force-new-cluster` begins. This blocks. After an error, the member must not start.
-    pub(crate) fn fork(&self) -> io::Result<()> {
+    pub(crate) fn fork(&self, term: Term) -> io::Result<()> {
         let nonce = self.disk.nonce()? ^ self.identity().member_id.0;
-        self.update(|history| history.forked(nonce))
+        // A fork that has led has a later term. One that has not is replaced, so that its parent's members learn of their removal.
+        let is_repeated = self.record.lock().fork_term.replace(term) == Some(term);
+        self.update(|mut history| {
+            if is_repeated {
+                history.mark = history.parent_mark;
+            }
+            history.forked(nonce)
+        })
     }
 
     /// Changes the history. The change holds in memory even if the file cannot be written.

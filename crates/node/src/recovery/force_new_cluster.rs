@@ -62,3 +62,41 @@ pub(super) fn force_new_cluster(
     recovered.entries.extend_from_slice(&forged);
     Ok(forged)
 }
+
+#[cfg(test)]
+mod tests {
+    use ferrite_lifecycle::history::History;
+
+    use super::*;
+    use crate::database::disk::Disk;
+    use crate::recovery::recover::recover_on;
+
+    #[test]
+    fn a_repeated_force_keeps_its_parent_and_gets_another_mark() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut config = crate::config::tests::alone(directory.path());
+        std::fs::create_dir_all(config.snap_dir()).expect("the directories");
+        let mut first = recover_on(&Disk::real(), &config, None).expect("a new member");
+        first.history.complete(History {
+            mark: Some(7),
+            ..History::default()
+        });
+        let entry = Entry {
+            index: first.hard_state.commit + 1,
+            term: Term(2),
+            ..Default::default()
+        };
+        first
+            .wal
+            .save(None, &[entry], true)
+            .expect("the entry of a leader");
+        drop(first);
+        config.force_new_cluster = true;
+        let [one, other] = [(); 2].map(|()| {
+            let forced = recover_on(&Disk::real(), &config, None).expect("a forced member");
+            forced.history.identity().history
+        });
+        assert_eq!([one.parent_mark, other.parent_mark], [Some(7); 2]);
+        assert_ne!(one.mark, other.mark);
+    }
+}

@@ -632,7 +632,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
     let history = open_history(disk, config, found)?;
     received::discard_others(&mut wal, &snaps, &record, &applier)?;
     if let Some(forged) = forged {
-        let forked = history.fork();
+        let forked = history.fork(recovered.hard_state.term);
         forked.map_err(io("write the history file in", &config.member_dir()))?;
         wal.save(Some(&recovered.hard_state), &forged, true)?;
     }
