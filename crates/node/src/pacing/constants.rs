@@ -37,6 +37,10 @@ pub const EXCESS_PERIOD: Duration = Duration::from_millis(250);
 /// Such periods in a row with an excess that make an overload. The backlog of a pause or an election arrives in fewer.
 pub const EXCESS_PERIODS: usize = 8;
 
+/// Time after which a run of puts passes its answers on. Puts are slow if their user needs the rights for all keys of a large lease.
+/// The limit adds at most 100 wake-ups a second.
+pub const PUT_RUN_MAX: Duration = Duration::from_millis(10);
+
 /// An operator's rate lets this much of itself pass at once, so that a client below the rate never waits.
 pub const RATE_BURST: Duration = Duration::from_secs(1);
 /// One request uses up at most this much of a rate, which keeps the arithmetic of times in range.

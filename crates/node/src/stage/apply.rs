@@ -37,6 +37,7 @@ use crate::channel::mailbox::ReplyBatch;
 use crate::database::engine::DatabaseView;
 use crate::database::history_file::HistoryFile;
 use crate::database::metadata::DatabaseMetadata;
+use crate::pacing::constants::PUT_RUN_MAX;
 use crate::state::leases::LeaseChange;
 use crate::state::publisher::Publisher;
 use crate::state::version;
@@ -300,7 +301,7 @@ impl ApplyStage {
     /// operation, its success and its duration.
     ///
     /// `execute` may take the effects so far before each entry, because that entry may be slow. Only the puts of a batch share
-    /// their effects with the entries before them: the work for a put does not grow with the store.
+    /// their effects with the entries before them, for up to [`PUT_RUN_MAX`].
     ///
     /// # Errors
     /// Why the member must stop.
@@ -471,8 +472,10 @@ impl ApplyStage {
         effects.watch.reserve(job.entries.len());
         let mut done = 0;
         let mut now = clock();
+        let mut run_ends = now + PUT_RUN_MAX;
         for entry in &job.entries {
-            if effects.progress.is_some() && (done == 0 || !is_put(entry)) {
+            if effects.progress.is_some() && (done == 0 || !is_put(entry) || now >= run_ends) {
+                run_ends = now + PUT_RUN_MAX;
                 (caller.execute)(effects);
             }
             self.hand_over_events(effects);

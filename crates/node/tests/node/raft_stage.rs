@@ -405,6 +405,25 @@ fn a_new_leader_takes_a_change_when_its_earlier_log_is_committed() {
 }
 
 #[test]
+fn a_member_campaigns_in_the_middle_of_a_batch_whose_change_is_in_its_database() {
+    let mut stage = stage((1..=4).map(MemberId).collect());
+    let change = removal_of(MemberId(4));
+    let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));
+    append.entries = (1..=300)
+        .map(|at| fixtures::entry(LogIndex(at), Term(1), ""))
+        .collect();
+    append.entries[0].entry_type = EntryType::EntryConfChange as i32;
+    append.entries[0].data = change.encode_to_vec().into();
+    append.commit = LogIndex(300);
+    settle(&mut stage, Input::Peer(append));
+    let order = message(MessageType::MsgTimeoutNow, MemberId(2), Term(1));
+    stage.step([order, Input::ConfChange(LogIndex(1), change)]);
+    let (index, conf_state) = (LogIndex(200), stage.core().config().conf_state());
+    stage.step([Input::DatabaseDurable { index, conf_state }, tick()]);
+    assert_eq!(stage.leadership().term, Term(2));
+}
+
+#[test]
 fn an_entry_is_applied_only_when_the_term_of_its_commit_is_stored() {
     let mut stage = stage((1..=5).map(MemberId).collect());
     let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));

@@ -32,6 +32,10 @@ impl<S: Storage> Raft<S> {
     }
 
     pub(super) fn tick_election(&mut self) {
+        // The rest of a batch may still be applied when its change has taken effect.
+        if self.order_ticks > 0 {
+            self.hup(Campaign::Transfer);
+        }
         self.order_ticks = self.order_ticks.saturating_sub(1);
         self.election_elapsed += 1;
         let delay = if self.state == StateRole::Follower {
@@ -72,7 +76,8 @@ impl<S: Storage> Raft<S> {
         if self.state == StateRole::Leader || !self.promotable() {
             return;
         }
-        let Ok(changes) = self.log.find_from(self.log.applied + 1, is_conf_change) else {
+        let known = self.log.applied.max(self.config_index);
+        let Ok(changes) = self.log.find_from(known + 1, is_conf_change) else {
             return;
         };
         // A leader appends a change only after the previous one is committed. A torn write can keep both entries without

@@ -599,6 +599,8 @@ impl<R> RaftStage<R> {
             rare_branch!("a commit of the database is reported before a received snapshot");
             return;
         }
+        // The database can be ahead of this index in the middle of a batch. A campaign reads the entries after it.
+        let applied = self.raw.basic_status().applied;
         let storage = self.raw.storage_mut();
         // A later snapshot may have overtaken this index. That is not an error.
         if storage
@@ -616,9 +618,11 @@ impl<R> RaftStage<R> {
             bytes -= entry.data.len() as u64;
             keep_from = keep_from.max(entry.index);
         }
-        let keep_from = self
-            .catch_up
-            .keep_after(keep_from, storage.bytes(), self.params.catch_up);
+        let keep_from = self.catch_up.keep_after(
+            keep_from.min(applied),
+            storage.bytes(),
+            self.params.catch_up,
+        );
         if keep_from > LogIndex::ZERO {
             let _already_compacted = storage.compact(keep_from);
         }

@@ -70,7 +70,8 @@ impl<R> RaftStage<R> {
     /// Before a change is committed, no follower knows of it, and has checked the next change without it.
     fn is_applying_change(&self) -> bool {
         let (pending, status) = (self.raw.pending_conf_index(), self.raw.basic_status());
-        status.applied.max(self.raw.config_index()) < pending && pending <= status.hard_state.commit
+        status.applied.max(self.raw.config_index()) < pending.min(self.changes.last)
+            && pending <= status.hard_state.commit
     }
 
     fn hold_forwarded(&mut self, message: Message) {

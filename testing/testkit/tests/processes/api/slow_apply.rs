@@ -117,7 +117,8 @@ async fn a_lease_has_its_deadline_in_the_middle_of_a_batch() {
 #[ignore = "needs failpoints"]
 async fn clients_are_answered_in_the_middle_of_a_batch() {
     let _turn = beside_others().await;
-    for is_grant in [true, false] {
+    // A quick grant is followed by a deletion, and a slow put by another put.
+    for (is_grant, before_each) in [(true, "off"), (false, r#"sleep("20ms")"#)] {
         let (cluster, leader, follower) = three_members().await;
         let (slow, quick) = (cluster.client(leader), cluster.client(follower));
         cluster
@@ -128,7 +129,7 @@ async fn clients_are_answered_in_the_middle_of_a_batch() {
         // The entries that arrive during one sync form a batch.
         let address = failpoints::address(cluster.member(leader)).await;
         failpoints::set(&address, "walBeforeSync", "pause");
-        before_entries(&cluster, leader, &format!("2*off->{FOR_EVER}")).await;
+        before_entries(&cluster, leader, &format!("2*{before_each}->{FOR_EVER}")).await;
         put(&quick, "first", "v").await;
         let before = calls::status(&quick).await.raft_index;
         let call = tokio::spawn(async move {
@@ -141,7 +142,10 @@ async fn clients_are_answered_in_the_middle_of_a_batch() {
             calls::status(&quick).await.raft_index > before
         })
         .await;
-        calls::delete(&quick, "never applied").await;
+        match is_grant {
+            true => calls::delete(&quick, "never applied").await,
+            false => _ = put(&quick, "never applied", "v").await,
+        }
         failpoints::set(&address, "walBeforeSync", "off");
         call.await.expect("an answer");
     }
