@@ -34,7 +34,7 @@ impl<S: Storage> Raft<S> {
             // With lease-based reads, the leader relies on its followers not forgetting it.
             MsgForgetLeader if self.cfg.read_only != ReadOnlyOption::LeaseBased => self.lead = NONE,
             // Skip the pre-vote: the leader itself has requested this election and waits for it.
-            MsgTimeoutNow => {
+            MsgTimeoutNow if self.campaign_allowed => {
                 self.order_ticks = self.order_life();
                 self.hup(Campaign::Transfer);
             }
