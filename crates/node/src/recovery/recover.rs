@@ -507,6 +507,9 @@ pub(crate) fn with_wal_repair<T>(
 
 /// After a kill or a failed rename, recent names may exist only in memory. Recovery relies on them, so this makes them durable.
 fn sync_names(disk: &Disk, config: &Config) -> Result<(), StartError> {
+    if config.no_fsync {
+        return Ok(());
+    }
     let (wal_dir, snap_dir) = (config.wal_dir(), config.snap_dir());
     if let Some(parent) = wal_dir.parent() {
         match disk.fs().sync_dir(parent) {
@@ -526,9 +529,7 @@ fn sync_names(disk: &Disk, config: &Config) -> Result<(), StartError> {
 fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, StartError> {
     let (wal_dir, snaps) = (config.wal_dir(), disk.snap_dir(&config.snap_dir()));
     snaps.remove_orphans()?;
-    if !config.no_fsync {
-        sync_names(disk, config)?;
-    }
+    sync_names(disk, config)?;
     let record = with_wal_repair(disk, &wal_dir, || {
         Wal::newest_valid_snapshot_on(&**disk.fs(), &wal_dir)
     })?;

@@ -423,9 +423,7 @@ async fn serve_connection<H: RequestHandler>(
                 slot,
                 stopped.clone(),
                 Future::poll,
-                |connection| {
-                    connection.graceful_shutdown();
-                },
+                |connection| connection.graceful_shutdown(),
                 tokio::io::empty(),
             )
             .await;
@@ -464,9 +462,7 @@ async fn serve_connection<H: RequestHandler>(
                         polled
                     })
                 },
-                |connection| {
-                    connection.graceful_shutdown();
-                },
+                |connection| connection.graceful_shutdown(),
                 writes.clone(),
             )
             .await;
