@@ -3,7 +3,7 @@
 //! etcd derives its IDs from the flags. So a second bootstrap, or a restore with the old token, repeats all IDs, terms and
 //! indexes, and raft takes the two logs for one. A history is identified by what its log begins with instead. Every member that
 //! sees that beginning computes the same values, so no member chooses them and the log needs no entry that etcd does not know.
-//! An unknown value contradicts nothing.
+//! The exception is `--force-new-cluster`, whose member chooses a new mark. An unknown value contradicts nothing.
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, Member};

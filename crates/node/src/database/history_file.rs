@@ -1,6 +1,7 @@
 //! The file `history`, which records the IDs and the history of a data directory. See `docs/reference/formats/history.md`.
 //!
 //! The file only keeps members of different histories apart. So a member runs on if it is damaged or cannot be written.
+//! Only a start with `--force-new-cluster` fails if it cannot write the file.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

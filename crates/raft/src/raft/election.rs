@@ -25,8 +25,8 @@ pub(crate) enum Campaign {
 }
 
 impl<S: Storage> Raft<S> {
-    /// The ticks for which a leader repeats its order to campaign, and for which the successor keeps it. Together they leave half of
-    /// the transfer's time for the sync of the vote. A later campaign would depose a leader that has appended more entries.
+    /// The ticks for which a leader repeats its order to campaign, and for which the successor keeps it. The time is short,
+    /// because a campaign after the end of the transfer would depose a leader that has appended more entries.
     pub(super) fn order_life(&self) -> usize {
         self.cfg.election_tick.div_ceil(4)
     }
