@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use ferrite_proto::{LogIndex, MemberId};
+
 /// The end of the name of a file that a repair or a rejoin has replaced, and keeps for a while.
 pub const DAMAGED_SUFFIX: &str = ".damaged";
 /// The file in the member's directory which records that `--force-new-cluster` was executed.
@@ -32,6 +34,11 @@ impl DatabaseFiles {
     /// The index file. It lies outside the directory of the database, where etcd warns of unknown files.
     pub fn index(&self) -> PathBuf {
         self.member_dir.join("index")
+    }
+
+    /// The index file of a database that is arriving. A start removes it, because of its name.
+    pub fn arriving_index(&self, from: MemberId, applied: LogIndex) -> PathBuf {
+        (self.database).with_file_name(format!("tmp-index-{from:x}-{applied}"))
     }
 
     /// The index file of the database that was received last.

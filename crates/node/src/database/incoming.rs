@@ -3,7 +3,7 @@
 //! If the index file comes first, each page is compared with its checksum as it arrives, and nothing is read again. A database
 //! without one, such as etcd's, is read and indexed when it is complete.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ferrite_apply::Applier;
@@ -37,7 +37,10 @@ pub struct Incoming {
     /// The raft snapshot in that message.
     snapshot: Snapshot,
     manifest: Option<Manifest>,
+    /// The index file of this transfer alone. The installation of an earlier one must not take a file that is still written.
     index: Location,
+    /// Its path once the database has passed the check.
+    accepted_index: PathBuf,
     index_file: Option<Box<dyn LogFile>>,
     index_bytes_received: u64,
     /// Verifies the pages, once the index file is complete and has proved to be sound.
@@ -60,15 +63,17 @@ impl Incoming {
         let size = manifest.map_or(0, |manifest| {
             manifest.index_bytes.saturating_add(manifest.database_bytes)
         });
+        let applied = metadata.map_or(LogIndex::ZERO, |metadata| metadata.index);
         Incoming {
             disk: disk.clone(),
             options: config.database_options(),
             member_id,
-            applied: metadata.map_or(LogIndex::ZERO, |metadata| metadata.index),
+            applied,
             term: metadata.map_or(Term::ZERO, |metadata| metadata.term),
             snapshot: message.snapshot.clone().unwrap_or_default(),
             manifest,
-            index: disk.index_at(config.files().received_index()),
+            index: disk.index_at(config.files().arriving_index(message.from, applied)),
+            accepted_index: config.files().received_index(),
             index_file: None,
             index_bytes_received: 0,
             pages: None,
@@ -78,8 +83,9 @@ impl Incoming {
 
     /// Saves the index file at another path, so that a leader's transfer can run at the same time.
     #[must_use]
-    pub fn with_index_at(mut self, path: std::path::PathBuf) -> Self {
-        self.index.path = path;
+    pub fn with_index_at(mut self, path: PathBuf) -> Self {
+        self.index.path = path.with_extension("part");
+        self.accepted_index = path;
         self
     }
 
@@ -184,13 +190,21 @@ impl SnapshotCheck for Incoming {
                     && view.tx().page_size() == manifest.page_size.get() as usize
             });
         Applier::check_loadable(Arc::new(view)).map_err(damaged)?;
-        if is_verified {
-            return Ok(());
+        if !is_verified {
+            if let Some(problem) = db.check_trees().map_err(damaged)? {
+                return Err(damaged(problem));
+            }
+            drop(db);
+            self.prepare(file, &stored, &cluster)?;
         }
-        if let Some(problem) = db.check_trees().map_err(damaged)? {
-            return Err(damaged(problem));
-        }
-        drop(db);
-        self.prepare(file, &stored, &cluster)
+        // Without it, the installation builds the index file again.
+        let _absent = (self.index.fs).rename(&self.index.path, &self.accepted_index);
+        Ok(())
+    }
+}
+
+impl Drop for Incoming {
+    fn drop(&mut self) {
+        self.index.remove();
     }
 }

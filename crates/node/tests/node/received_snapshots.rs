@@ -11,11 +11,13 @@ use ferrite_mvcc::Backend;
 use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_node::Config;
 use ferrite_node::database::disk::Disk;
+use ferrite_node::database::incoming::Incoming;
 use ferrite_node::recovery::assemble::assemble;
 use ferrite_node::recovery::recover::recover_on;
 use ferrite_node::stage::log::{Input, LogStage};
 use ferrite_node::stage::raft::PersistJob;
 use ferrite_node::stage::{apply, commit, raft};
+use ferrite_peer::SnapshotCheck as _;
 use ferrite_proto::etcdserverpb::{InternalRaftRequest, Metadata};
 use ferrite_proto::raftpb::{ConfState, HardState, Message, MessageType, Snapshot};
 use ferrite_proto::walpb;
@@ -35,14 +37,14 @@ const INDEX: LogIndex = LogIndex(10);
 /// Maximum number of disk operations for saving the snapshot.
 const OPERATIONS_MAX: u64 = 100;
 
-fn config() -> Config {
+pub fn config() -> Config {
     Config {
         no_fsync: false,
         ..common::config(Path::new("/data"))
     }
 }
 
-fn disk(seed: u64) -> (MemFs, Disk) {
+pub fn disk(seed: u64) -> (MemFs, Disk) {
     let fs = MemFs::new(seed);
     let snap_dir = config().snap_dir();
     fs.create_dir_all(&snap_dir).expect("folders");
@@ -295,6 +297,45 @@ fn a_start_installs_a_database_only_after_its_commit_index_is_durable() {
         fs.crash();
         let error = recover_on(&disk, &config, None).err();
         assert!(error.is_none(), "{seed} {operations}: {error:?}");
+    }
+}
+
+#[test]
+fn a_transfer_leaves_the_other_index_files_alone_until_it_is_accepted() {
+    for takes_index in [true, false] {
+        let ((fs, disk), config) = (disk(1), config());
+        let (files, path) = (config.files(), config.snap_dir().join("sent"));
+        let view = database(&disk, &path, INDEX).view().expect("a view");
+        let message = Message {
+            snapshot: Some(fixtures::snapshot(INDEX, TERM, None, "")),
+            ..Message::default()
+        };
+        let mut source = ferrite_node::database::snapshot::source(message, &view, takes_index);
+        let mut body = Vec::new();
+        source.read.read_to_end(&mut body).expect("a body");
+        let rewrite = files.index().with_extension("tmp");
+        fs.put(&rewrite, b"in use");
+        fs.put(&files.received_index(), b"queued");
+        let arriving = files.arriving_index(MemberId::NONE, INDEX);
+        let receive = || {
+            let mut check = Box::new(Incoming::new(&disk, &config, MemberId(1), &source.message));
+            let start = check.inspect(&body).expect("sound pages");
+            assert_eq!(is_there(&fs, &arriving), takes_index);
+            (check, &body[start..])
+        };
+        drop(receive());
+        assert!(
+            !is_there(&fs, &arriving),
+            "an aborted transfer leaves a file"
+        );
+        let (check, pages) = receive();
+        let received_index = || fs.content(&files.received_index()).expect("a file");
+        assert_eq!(received_index(), b"queued");
+        let path = config.snap_dir().join("received");
+        fs.put(&path, pages);
+        check.finish(&path).expect("a sound database");
+        assert_ne!(received_index(), b"queued");
+        assert!(is_there(&fs, &rewrite));
     }
 }
 
