@@ -147,7 +147,7 @@ impl Store {
     }
 
     /// Runs a step of the oldest unfinished compaction: hashes or removes up to `max` revisions. The apply thread
-    /// calls this between batches.
+    /// calls this between entries.
     pub fn compaction_step(&self, max: usize) -> CompactionProgress {
         let mut writer = self.writer.lock();
         let Writer {

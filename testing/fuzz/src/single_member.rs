@@ -217,7 +217,7 @@ impl SingleMember {
                 let idle = effects.commit.is_empty()
                     && effects.raft.is_empty()
                     && effects.hashes.is_empty()
-                    && effects.compacted.is_none();
+                    && effects.compacted.is_empty();
                 self.applied(effects);
                 if idle {
                     return Ok(());

@@ -53,6 +53,11 @@ pub const PERIOD: Duration = Duration::from_millis(250);
 pub const BACKGROUND_PAUSE_FACTOR: f64 = 3.0;
 /// Shorter pauses of background work are added up, because waking a thread costs about a fiftieth of this.
 pub const BACKGROUND_PAUSE_MIN: Duration = Duration::from_millis(1);
+/// Time for which a due batch of a compaction lets entries go first. It is etcd's pause between two batches.
+pub const COMPACTION_DELAY_MAX: Duration = Duration::from_millis(10);
+/// Keys that compactions process for each changed key while they are behind. Removing a revision takes two, one in the index and
+/// one in the database, so they remove twice as many revisions as the clients add.
+pub const COMPACTION_KEYS_PER_CHANGE: usize = 4;
 /// Pause after each 256 KiB of zeros ahead of the log. The zeros halve the time of a small sync. Above 25 MB/s they
 /// would only double the writes, and the log overtakes them.
 pub const ZEROING_PAUSE: Duration = Duration::from_millis(10);

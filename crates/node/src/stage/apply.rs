@@ -113,8 +113,8 @@ pub struct Effects<R> {
     pub hashes: Vec<HashJob>,
     /// Callers of [`Input::Flush`] whose changes are committed.
     pub flushed: Vec<mpsc::Sender<()>>,
-    /// The progress of the compaction, if a batch of it was done.
-    pub compacted: Option<CompactionProgress>,
+    /// The batches of compactions that have run.
+    pub compacted: Vec<compaction::Batch>,
 }
 
 impl<R> Default for Effects<R> {
@@ -133,7 +133,7 @@ impl<R> Default for Effects<R> {
             raft: Vec::new(),
             hashes: Vec::new(),
             flushed: Vec::new(),
-            compacted: None,
+            compacted: Vec::new(),
         }
     }
 }
@@ -354,7 +354,9 @@ impl ApplyStage {
         if self.freeze_at.is_some_and(|at| at <= now) {
             self.freeze(now, &mut effects);
         }
-        self.compact_if_due(clock, &mut effects);
+        if self.compaction.is_batch_due(self.applier.store(), now) {
+            self.compact(clock, &mut effects);
+        }
         effects
     }
 
@@ -479,6 +481,9 @@ impl ApplyStage {
                 (caller.execute)(effects);
             }
             self.hand_over_events(effects);
+            while self.compaction.is_overdue(now) {
+                now = self.compact(clock, effects);
+            }
             failpoint(match entry.entry_type {
                 NORMAL_ENTRY => "beforeApplyOneEntryNormal",
                 _ => "beforeApplyOneConfChange",
@@ -563,6 +568,7 @@ impl ApplyStage {
         effects: &mut Effects<R>,
     ) -> Result<(), String> {
         if !applied.changes.events.is_empty() {
+            self.compaction.record_changes(applied.changes.events.len());
             effects.watch.push(WatchChange::Changes(applied.changes));
         }
         let mut hold = false;
@@ -732,18 +738,15 @@ impl ApplyStage {
         }));
     }
 
-    fn compact_if_due<R>(&mut self, clock: impl Fn() -> Instant, effects: &mut Effects<R>) {
-        let now = clock();
+    /// Runs one batch of a compaction, and returns the time of its end.
+    fn compact<R>(&mut self, clock: impl Fn() -> Instant, effects: &mut Effects<R>) -> Instant {
         let store = self.applier.store();
-        if !self.compaction.is_batch_due(store, now) {
-            return;
-        }
         effects.hashes.extend(store.take_hash_job());
-        let progress = self.compaction.step(store, clock);
-
-        effects.compacted = Some(progress);
+        let batch = self.compaction.step(store, clock);
+        let now = batch.started + batch.took;
+        effects.compacted.push(batch);
         self.dirty(now);
-        if let CompactionProgress::Finished(revision) = progress {
+        if let CompactionProgress::Finished(revision) = batch.progress {
             tracing::info!(
                 "compact-revision" = revision,
                 "finished scheduled compaction"
@@ -753,6 +756,7 @@ impl ApplyStage {
             (self.waiters).compacted(Revision(self.applier.store().compact_revision()));
         }
         self.flush(now, effects);
+        now
     }
 
     /// Starts to install the database of a raft snapshot. Clients with older requests get no reply from this member:

@@ -2,12 +2,16 @@
 //!
 //! Deleting a revision costs little until the commit stage removes it from the file. So a compaction fills one commit with
 //! deletions and waits for it, and the pacer is charged for both. Its deletions never fill the buffer that clients need.
+//!
+//! That pace does not depend on how much the clients write. If a compaction is unfinished when the next one arrives, each
+//! write therefore owes some of their work, until all are finished. Those deletions count as changes of the clients.
 
 use std::time::{Duration, Instant};
 
 use ferrite_mvcc::{CompactionProgress, Store};
 
 use super::pacer::{Pacer, Work};
+use crate::pacing::constants::{COMPACTION_DELAY_MAX, COMPACTION_KEYS_PER_CHANGE};
 
 /// Interval between two checks whether a compaction still waits for its hash.
 const COMPACTION_POLL: Duration = Duration::from_millis(10);
@@ -25,6 +29,17 @@ pub struct Settings {
     pub commit_limit: usize,
 }
 
+/// A batch that has run, for the metrics.
+#[derive(Debug, Clone, Copy)]
+pub struct Batch {
+    /// The state of the compaction after it.
+    pub progress: CompactionProgress,
+    /// When it began.
+    pub started: Instant,
+    /// Its duration.
+    pub took: Duration,
+}
+
 /// The schedule of the compactions that a member has applied and not finished.
 pub(super) struct Schedule {
     settings: Settings,
@@ -37,6 +52,8 @@ pub(super) struct Schedule {
     buffered: usize,
     /// When the commit in progress began, if deletions filled it.
     commit_started: Option<Instant>,
+    /// The work that writes owe, in keys; `None` while the compactions keep up.
+    owed_keys: Option<usize>,
 }
 
 impl Schedule {
@@ -48,6 +65,7 @@ impl Schedule {
             review_due: None,
             buffered: 0,
             commit_started: None,
+            owed_keys: None,
         }
     }
 
@@ -60,7 +78,30 @@ impl Schedule {
 
     /// Schedules a compaction that was just applied.
     pub(super) fn begin(&mut self, now: Instant) {
+        // The operator's pause holds for every batch.
+        if self.is_active() && self.settings.pause.is_zero() {
+            self.owed_keys.get_or_insert(0);
+        }
         self.due.get_or_insert(now);
+    }
+
+    /// Records the number of keys that an entry has changed.
+    pub(super) fn record_changes(&mut self, changes: usize) {
+        if let Some(owed) = &mut self.owed_keys {
+            *owed += changes * COMPACTION_KEYS_PER_CHANGE;
+        }
+    }
+
+    /// The work that remains owed after one batch; `None` if no whole batch is owed.
+    fn owed_after_batch(&self) -> Option<usize> {
+        self.owed_keys?
+            .checked_sub(self.settings.batch_limit.max(1))
+    }
+
+    /// Whether a batch must run before the next entry.
+    pub(super) fn is_overdue(&self, now: Instant) -> bool {
+        self.owed_after_batch().is_some()
+            || (self.batch_due()).is_some_and(|due| due + COMPACTION_DELAY_MAX <= now)
     }
 
     pub(super) fn is_active(&self) -> bool {
@@ -90,7 +131,7 @@ impl Schedule {
             tracing::warn!(%error, "ended the responses that still read compacted revisions");
         }
         if store.compaction_pending() {
-            self.begin(now);
+            self.due.get_or_insert(now);
         }
         self.review_due = store.holds_versions().then_some(now + HELD_POLL);
     }
@@ -113,27 +154,42 @@ impl Schedule {
     }
 
     /// Runs one batch, and schedules the next one.
-    pub(super) fn step(
-        &mut self,
-        store: &Store,
-        clock: impl Fn() -> Instant,
-    ) -> CompactionProgress {
+    pub(super) fn step(&mut self, store: &Store, clock: impl Fn() -> Instant) -> Batch {
         let (started, changes) = (clock(), store.backend().live().0);
         let progress = store.compaction_step(self.settings.batch_limit);
-        self.buffered += store.backend().live().0.saturating_sub(changes);
         let now = clock();
-        let pause = match progress {
+        if let CompactionProgress::Finished(_) | CompactionProgress::Idle = progress {
+            self.review_held(store, now);
+        }
+        if let Some(rest) = self.owed_after_batch() {
+            self.owed_keys = Some(rest);
+        } else {
+            self.buffered += store.backend().live().0.saturating_sub(changes);
+            self.due = Some(now + self.pause_after(progress, started, now));
+        }
+        if !store.compaction_pending() {
+            (self.due, self.owed_keys) = (None, None);
+        }
+        Batch {
+            progress,
+            started,
+            took: now.saturating_duration_since(started),
+        }
+    }
+
+    fn pause_after(
+        &self,
+        progress: CompactionProgress,
+        started: Instant,
+        now: Instant,
+    ) -> Duration {
+        match progress {
             // The next compaction, if there is one, starts at once.
-            CompactionProgress::Finished(_) | CompactionProgress::Idle => {
-                self.review_held(store, now);
-                Duration::ZERO
-            }
+            CompactionProgress::Finished(_) | CompactionProgress::Idle => Duration::ZERO,
             CompactionProgress::AwaitingHash => COMPACTION_POLL,
             CompactionProgress::Working => {
                 (self.pacer.charge(Work::Compaction, started, now)).max(self.settings.pause)
             }
-        };
-        self.due = store.compaction_pending().then_some(now + pause);
-        progress
+        }
     }
 }

@@ -20,6 +20,7 @@ use crate::channel::mailbox::ReplyBatch;
 use crate::channel::queue::QueueState;
 use crate::channel::shared_stage::SharedStage;
 use crate::stage::apply::{ApplyStage, Effects, Input as ApplyInput};
+use crate::stage::compaction;
 use crate::stage::raft::Input;
 use crate::state::ReadWaiter;
 use crate::state::ids::hex;
@@ -108,21 +109,17 @@ impl ApplyThread {
             metrics.installing.set(stage.is_installing().into());
             self.execute(effects, stage.applier().store());
         }
-        let started = Instant::now();
         let effects = stage.handle_timeout(Instant::now);
-        if let Some(progress) = effects.compacted {
-            self.count_compaction(progress, started);
-        }
         self.execute(effects, stage.applier().store());
         Ok(())
     }
 
-    fn count_compaction(&mut self, progress: CompactionProgress, started: Instant) {
-        let took = started.elapsed();
+    fn count_compaction(&mut self, batch: compaction::Batch) {
+        let (started, took) = (batch.started, batch.took);
         let (began, sum) = self.compacting.take().unwrap_or((started, Duration::ZERO));
         let sum = sum + took;
         let metrics = &self.links.metrics;
-        match progress {
+        match batch.progress {
             CompactionProgress::Idle => {}
             CompactionProgress::AwaitingHash => self.compacting = Some((began, sum)),
             CompactionProgress::Working => {
@@ -197,6 +194,9 @@ impl ApplyThread {
             self.links.commit_times.applied(progress.index, answered);
         }
         self.count_leases(&effects.leases);
+        for batch in effects.compacted {
+            self.count_compaction(batch);
+        }
         // First take the clients out of the registry: the raft thread proposes again what a client still waits for once its
         // entry would have been applied. Then notify raft, and the clients last: the caller of a membership change may request
         // the next one at once, and raft refuses it until it knows that the last one is applied.

@@ -3,6 +3,7 @@
 mod background_tasks;
 mod bootstrap;
 mod common;
+mod compaction;
 mod defragmentation;
 mod lost_log;
 mod pacing;
