@@ -49,20 +49,20 @@ impl Node {
     /// The remaining time of a lease as the leader knows it; `None` if the lease does not exist.
     ///
     /// # Errors
-    /// [`Error::LeaderChanged`], [`Error::NoLeader`], [`Error::Timeout`], [`Error::AppliedIndexTimeout`],
-    /// [`Error::Stopped`].
+    /// [`Error::NoLeader`], [`Error::Timeout`], [`Error::AppliedIndexTimeout`], [`Error::Stopped`].
     pub async fn lease_time_to_live(
         &self,
         id: i64,
         keys: bool,
     ) -> Result<Option<TimeToLive>, Error> {
-        if self.status().is_leader() {
-            return self.local_lease_time_to_live(id, keys).await;
-        }
         let mut attempts = Attempts::new(self, INTERNAL_PATH);
+        let request = LeaseTimeToLiveRequest { id, keys };
+        if let Some(answer) = self.time_to_live_from(self.0.member_id, request).await {
+            return answer;
+        }
         loop {
             let leader = attempts.next_leader().await?;
-            let attempt = self.time_to_live_from(leader, LeaseTimeToLiveRequest { id, keys });
+            let attempt = self.time_to_live_from(leader, request);
             if let Some(Some(answer)) = attempts.run(leader, attempt).await {
                 return answer;
             }

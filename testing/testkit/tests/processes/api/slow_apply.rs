@@ -680,3 +680,21 @@ async fn a_follower_that_cannot_check_a_new_token_does_not_deny_a_watcher() {
     let ended = response.await.expect_err("the end of the stream");
     assert_eq!(ended.code(), Code::Unavailable, "{ended:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_leader_that_hands_over_asks_its_successor_for_the_remaining_time() {
+    let _turn = beside_others().await;
+    let (cluster, leader, follower) = three_members().await;
+    let client = cluster.client(leader);
+    calls::grant(&client, 1, TTL).await;
+    let address = failpoints::address(cluster.member(leader)).await;
+    failpoints::set(&address, "beforeLookupWhenLeaseTimeToLive", "pause");
+    let hand_over = async {
+        put(&client, "after the call", "v").await;
+        cluster.move_leader(follower).await;
+        failpoints::set(&address, "beforeLookupWhenLeaseTimeToLive", "off");
+    };
+    let (remaining, ()) = tokio::join!(time_to_live(&client, 1), hand_over);
+    assert!(remaining.expect("an answer") > TTL / 2);
+}
