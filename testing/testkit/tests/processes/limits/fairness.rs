@@ -10,6 +10,8 @@ use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
 use crate::api::errors::wire::Connection;
+use crate::api::slow_apply::before_entries;
+use crate::replication::lagging_stages::with_failpoints;
 use crate::{beside_others, http_get, put};
 
 const MIB: usize = 1 << 20;
@@ -212,14 +214,18 @@ async fn a_light_writer_makes_no_other_write_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
 async fn a_health_check_overtakes_a_flood_on_its_own_connection() {
     let _turn = beside_others().await;
-    let builder = Cluster::builder().sync_time(Duration::from_millis(1));
-    let cluster = builder.election_ms(3_000).start().await;
+    let builder = with_failpoints(1).sync_time(Duration::from_millis(1));
+    let cluster = builder.election_ms(10_000).start().await;
     let client = patient(&cluster, 0);
-    cluster.member(0).set_sync_time(Duration::from_millis(700));
+    // Nothing leaves raft meanwhile, so the flood backs up however slowly it arrives.
+    before_entries(&cluster, 0, "pause").await;
     let puts = flood(&client, 80, MIB);
-    wait_until_waiting(&cluster, 0, 32 * MIB).await;
+    wait_until_waiting(&cluster, 0, 56 * MIB).await;
+    cluster.member(0).set_sync_time(Duration::from_millis(700));
+    before_entries(&cluster, 0, "off").await;
     let alarms = client
         .maintenance()
         .alarm(pb::AlarmRequest::default())

@@ -60,8 +60,12 @@ async fn background_work_pauses_only_while_clients_write() {
         let name = format!("ferrite_pacing_{work}_pause_seconds_count");
         sample(&cluster, 0, &name).await
     };
-    let load = Workload::new().value_bytes(10_000).start(&cluster);
-    load.wait_for(300).await;
+    let filling = Workload::new().prefix("large").value_bytes(10_000);
+    let filling = filling.start(&cluster);
+    filling.wait_for(300).await;
+    drop(filling.stop().await);
+    // With large values, the database would grow faster than a busy machine copies it.
+    let load = Workload::new().start(&cluster);
     wait_until("each kind of work pauses", async || {
         calls::compact(&client, put(&client, "k", "v").await).await;
         defragment(&client).await;
