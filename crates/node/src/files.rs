@@ -2,8 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use ferrite_proto::{LogIndex, MemberId};
-
 /// The end of the name of a file that a repair or a rejoin has replaced, and keeps for a while.
 pub const DAMAGED_SUFFIX: &str = ".damaged";
 /// The file in the member's directory which records that `--force-new-cluster` was executed.
@@ -37,8 +35,8 @@ impl DatabaseFiles {
     }
 
     /// The index file of a database that is arriving. A start removes it, because of its name.
-    pub fn arriving_index(&self, from: MemberId, applied: LogIndex) -> PathBuf {
-        (self.database).with_file_name(format!("tmp-index-{from:x}-{applied}"))
+    pub fn arriving_index(&self, transfer: u64) -> PathBuf {
+        (self.database).with_file_name(format!("tmp-index-{transfer:016x}"))
     }
 
     /// The index file of the database that was received last.

@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use ferrite_apply::Applier;
 use ferrite_bolt::CopyCheck;
@@ -24,6 +25,9 @@ use super::metadata::{DatabaseMetadata, store_term};
 use super::snapshot::Manifest;
 use crate::config::{Config, DatabaseOptions};
 use crate::state::progress::Progress;
+
+/// Numbers the transfers of this process. An aborted one may still write while its repetition arrives.
+static TRANSFERS: AtomicU64 = AtomicU64::new(0);
 
 /// The check of one transfer.
 pub struct Incoming {
@@ -63,16 +67,16 @@ impl Incoming {
         let size = manifest.map_or(0, |manifest| {
             manifest.index_bytes.saturating_add(manifest.database_bytes)
         });
-        let applied = metadata.map_or(LogIndex::ZERO, |metadata| metadata.index);
+        let transfer = TRANSFERS.fetch_add(1, Ordering::Relaxed);
         Incoming {
             disk: disk.clone(),
             options: config.database_options(),
             member_id,
-            applied,
+            applied: metadata.map_or(LogIndex::ZERO, |metadata| metadata.index),
             term: metadata.map_or(Term::ZERO, |metadata| metadata.term),
             snapshot: message.snapshot.clone().unwrap_or_default(),
             manifest,
-            index: disk.index_at(config.files().arriving_index(message.from, applied)),
+            index: disk.index_at(config.files().arriving_index(transfer)),
             accepted_index: config.files().received_index(),
             index_file: None,
             index_bytes_received: 0,
@@ -84,7 +88,6 @@ impl Incoming {
     /// Saves the index file at another path, so that a leader's transfer can run at the same time.
     #[must_use]
     pub fn with_index_at(mut self, path: PathBuf) -> Self {
-        self.index.path = path.with_extension("part");
         self.accepted_index = path;
         self
     }

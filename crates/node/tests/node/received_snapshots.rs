@@ -316,19 +316,16 @@ fn a_transfer_leaves_the_other_index_files_alone_until_it_is_accepted() {
         let rewrite = files.index().with_extension("tmp");
         fs.put(&rewrite, b"in use");
         fs.put(&files.received_index(), b"queued");
-        let arriving = files.arriving_index(MemberId::NONE, INDEX);
+        let count_files = || fs.list(&config.snap_dir()).expect("a folder").len();
+        let before = count_files();
         let receive = || {
             let mut check = Box::new(Incoming::new(&disk, &config, MemberId(1), &source.message));
             let start = check.inspect(&body).expect("sound pages");
-            assert_eq!(is_there(&fs, &arriving), takes_index);
             (check, &body[start..])
         };
-        drop(receive());
-        assert!(
-            !is_there(&fs, &arriving),
-            "an aborted transfer leaves a file"
-        );
-        let (check, pages) = receive();
+        let (aborted, (check, pages)) = (receive(), receive());
+        drop(aborted);
+        assert_eq!(count_files(), before + usize::from(takes_index));
         let received_index = || fs.content(&files.received_index()).expect("a file");
         assert_eq!(received_index(), b"queued");
         let path = config.snap_dir().join("received");
