@@ -56,13 +56,9 @@ impl Node {
         keys: bool,
     ) -> Result<Option<TimeToLive>, Error> {
         let mut attempts = Attempts::new(self, INTERNAL_PATH);
-        let request = LeaseTimeToLiveRequest { id, keys };
-        if let Some(answer) = self.time_to_live_from(self.0.member_id, request).await {
-            return answer;
-        }
         loop {
             let leader = attempts.next_leader().await?;
-            let attempt = self.time_to_live_from(leader, request);
+            let attempt = self.time_to_live_from(leader, LeaseTimeToLiveRequest { id, keys });
             if let Some(Some(answer)) = attempts.run(leader, attempt).await {
                 return answer;
             }

@@ -693,7 +693,6 @@ async fn a_leader_that_hands_over_asks_its_successor_for_the_remaining_time() {
     let hand_over = async {
         put(&client, "after the call", "v").await;
         cluster.move_leader(follower).await;
-        failpoints::set(&address, "beforeLookupWhenLeaseTimeToLive", "off");
     };
     let (remaining, ()) = tokio::join!(time_to_live(&client, 1), hand_over);
     assert!(remaining.expect("an answer") > TTL / 2);
