@@ -23,7 +23,7 @@ const HELD_POLL: Duration = Duration::from_secs(1);
 pub struct Settings {
     /// Keys that one batch may examine.
     pub batch_limit: usize,
-    /// Shortest pause between two batches.
+    /// Shortest pause between two batches that no write owes.
     pub pause: Duration,
     /// Number of deletions that fill a commit.
     pub commit_limit: usize,
@@ -78,8 +78,7 @@ impl Schedule {
 
     /// Schedules a compaction that was just applied.
     pub(super) fn begin(&mut self, now: Instant) {
-        // The operator's pause holds for every batch.
-        if self.is_active() && self.settings.pause.is_zero() {
+        if self.is_active() {
             self.owed_keys.get_or_insert(0);
         }
         self.due.get_or_insert(now);

@@ -74,8 +74,8 @@ fn a_compaction_runs_between_slow_entries_but_lets_quick_ones_go_first() {
 }
 
 #[test]
-fn compactions_keep_up_with_writes_unless_the_operator_has_set_a_pause() {
+fn compactions_keep_up_with_writes_whatever_their_pause() {
     let with = |pause| finished(20, Duration::from_millis(1), pause, PUTS / 2);
     assert!(with(Duration::ZERO) >= 18);
-    assert_eq!(with(Duration::from_millis(1)), 0);
+    assert!(with(Duration::from_secs(1)) >= 18);
 }
