@@ -122,6 +122,32 @@ fn message(kind: MessageType, from: MemberId, term: Term) -> Input<()> {
     Input::Peer(fixtures::message(kind, from, MemberId(1), term))
 }
 
+#[test]
+fn a_voter_takes_no_turn_against_its_candidate_in_an_early_election() {
+    for has_voted in [false, true] {
+        let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+        let request = |term| {
+            let mut request =
+                fixtures::message(MessageType::MsgVote, MemberId(2), MemberId(1), term);
+            request.context = Bytes::from_static(ferrite_witness::wire::EARLY_CAMPAIGN);
+            Input::Peer(request)
+        };
+        // A vote in the term of the ended leader does not count.
+        settle(&mut stage, request(Term(1)));
+        settle(
+            &mut stage,
+            message(MessageType::MsgHeartbeat, MemberId(3), Term(1)),
+        );
+        settle(&mut stage, Input::Stopped(MemberId(3)));
+        if has_voted {
+            settle(&mut stage, request(Term(2)));
+        }
+        let mut sent = (0..9).flat_map(|_| settle(&mut stage, tick()).send);
+        let campaigns = sent.any(|it| it.msg_type == MessageType::MsgPreVote as i32);
+        assert_eq!(campaigns, !has_voted);
+    }
+}
+
 /// The leader extends the leases when it applies its first entry, so it must know of the early election until then.
 #[test]
 fn an_election_stays_early_while_its_first_commit_is_late() {

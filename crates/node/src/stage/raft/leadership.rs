@@ -30,19 +30,22 @@ impl<R> RaftStage<R> {
         self.raw.forget_leader();
         self.early_votes.begin();
         let voters = &self.raw.config().voters.ids() - &self.witnesses.ids;
-        self.succession = Succession::new(self.params.id, id, voters);
+        self.succession = Succession::new(self.params.id, id, self.raw.term(), voters);
         self.campaign_in_turn();
     }
 
     pub(super) fn campaign_in_turn(&mut self) {
-        let state = self.raw.basic_status().soft_state.state;
-        let asks_already = state == StateRole::Candidate;
+        let Some(succession) = self.succession else {
+            return;
+        };
+        let status = self.raw.basic_status();
+        let asks_already = status.soft_state.state == StateRole::Candidate;
+        // That candidate may need a slow sync to win, and a campaign meanwhile would depose it.
+        let supports_another = status.hard_state.term > succession.term()
+            && ![MemberId::NONE, self.params.id].contains(&status.hard_state.vote);
         // The others take one tick each.
         let delay = self.campaign_delay() / 2;
-        if !asks_already
-            && self
-                .succession
-                .is_some_and(|succession| succession.is_turn() && succession.ticks() >= delay)
+        if !asks_already && !supports_another && succession.is_turn() && succession.ticks() >= delay
         {
             self.raw.campaign();
         }

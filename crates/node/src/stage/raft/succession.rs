@@ -7,12 +7,13 @@
 //! Each follower counts the ticks from the moment at which it learned of the end. If these moments are a tick apart, two followers
 //! can have the same turn. They then become candidates together, and a candidate restarts its count, so that their turns differ.
 
-use ferrite_proto::MemberId;
+use ferrite_proto::{MemberId, Term};
 
 /// The turns of one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Succession {
     leader: MemberId,
+    term: Term,
     turn: usize,
     members: usize,
     /// The turn of the current tick.
@@ -21,10 +22,11 @@ pub struct Succession {
 }
 
 impl Succession {
-    /// The turns of `id` after `leader` has ended; `None` if this member is not a voter.
+    /// The turns of `id` after `leader` has ended in `term`; `None` if this member is not a voter.
     pub fn new(
         id: MemberId,
         leader: MemberId,
+        term: Term,
         voters: impl IntoIterator<Item = MemberId>,
     ) -> Option<Self> {
         let mut members: Vec<MemberId> = voters
@@ -36,6 +38,7 @@ impl Succession {
         let turn = members.iter().position(|voter| *voter == id)?;
         Some(Succession {
             leader,
+            term,
             turn,
             members: members.len(),
             current_turn: 0,
@@ -51,6 +54,11 @@ impl Succession {
     /// The leader that has ended.
     pub fn leader(&self) -> MemberId {
         self.leader
+    }
+
+    /// The term of that leader.
+    pub fn term(&self) -> Term {
+        self.term
     }
 
     /// Whether it is this member's turn.
@@ -80,7 +88,9 @@ mod tests {
         let voters = [7, 3, 9, 5, 3];
         let mut all: Vec<Succession> = [3, 5, 9]
             .into_iter()
-            .filter_map(|id| Succession::new(MemberId(id), MemberId(7), voters.map(MemberId)))
+            .filter_map(|id| {
+                Succession::new(MemberId(id), MemberId(7), Term(1), voters.map(MemberId))
+            })
             .collect();
         for tick in 0..6 {
             let turns: Vec<bool> = all.iter().map(Succession::is_turn).collect();
@@ -91,7 +101,7 @@ mod tests {
             }
         }
         assert_eq!(
-            Succession::new(MemberId(4), MemberId(7), voters.map(MemberId)),
+            Succession::new(MemberId(4), MemberId(7), Term(1), voters.map(MemberId)),
             None
         );
     }
