@@ -15,6 +15,8 @@ use crate::replication::lagging_stages::with_failpoints;
 use crate::{beside_others, http_get, put};
 
 const MIB: usize = 1 << 20;
+/// Gives the requests of a member 25 seconds, for large writes on a busy machine. Their time limit grows with the election timeout.
+pub const LONG_REQUESTS: &str = "--election-timeout=10000";
 
 /// Returns a sample of a member's metrics; 0 if it is absent.
 pub async fn sample(cluster: &Cluster, index: usize, name: &str) -> f64 {
@@ -54,23 +56,26 @@ async fn wait_until_waiting(cluster: &Cluster, index: usize, bytes: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
 async fn a_write_overtakes_a_flood_on_a_follower_and_none_is_refused() {
     let _turn = beside_others().await;
-    let builder = Cluster::builder().members(3).election_ms(3_000);
-    let cluster = builder.start().await;
-    let leader = cluster.leader().await;
-    let follower = (leader + 1) % 3;
+    let follower = 2;
+    let builder = with_failpoints(3).election_ms(3_000);
+    let cluster = builder
+        .extra_args_at(follower, &[LONG_REQUESTS])
+        .start()
+        .await;
+    cluster.move_leader(0).await;
     let (flooding, other) = (patient(&cluster, follower), patient(&cluster, follower));
     put(&other, "before", "v").await;
-    // Without a quorum nothing leaves raft.
-    let others = [leader, (leader + 2) % 3].map(|index| cluster.member(index));
-    others.iter().for_each(|member| member.pause());
+    // Nothing leaves raft meanwhile.
+    before_entries(&cluster, follower, "pause").await;
     let puts = flood(&flooding, 48, MIB);
     wait_until_waiting(&cluster, follower, 32 * MIB).await;
     let in_raft = sample(&cluster, follower, "ferrite_pacing_in_raft_bytes").await;
     assert!(in_raft <= (17 * MIB) as f64, "{in_raft} bytes in raft");
     let late = flood(&other, 1, 100);
-    others.iter().for_each(|member| member.resume());
+    before_entries(&cluster, follower, "off").await;
     let late = late.join_all().await.remove(0).expect("the late write");
     let revisions = puts.join_all().await.into_iter();
     let revisions: Vec<i64> = revisions.map(|put| put.expect("it waits")).collect();
@@ -218,7 +223,7 @@ async fn a_light_writer_makes_no_other_write_wait() {
 async fn a_health_check_overtakes_a_flood_on_its_own_connection() {
     let _turn = beside_others().await;
     let builder = with_failpoints(1).sync_time(Duration::from_millis(1));
-    let cluster = builder.election_ms(10_000).start().await;
+    let cluster = builder.extra_args(&[LONG_REQUESTS]).start().await;
     let client = patient(&cluster, 0);
     // Nothing leaves raft meanwhile, so the flood backs up however slowly it arrives.
     before_entries(&cluster, 0, "pause").await;

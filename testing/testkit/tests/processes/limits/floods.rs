@@ -354,7 +354,7 @@ async fn unread_responses_end_their_connection() {
         .start()
         .await;
     let member = cluster.member(0);
-    let client = cluster.client(0);
+    let client = super::fairness::patient(&cluster, 0);
     let large = || requests::range("large", "largf");
     for number in 0..VALUES {
         let request = requests::put(format!("large{number}"), vec![7; VALUE_BYTES]);

@@ -266,7 +266,10 @@ async fn small_puts_get_their_large_previous_values_within_the_limit() {
     const PUTS_EACH: usize = 30;
     let _turn = beside_others().await;
     let limit = format!("--memory-limit-bytes={LIMIT_BYTES}");
-    let cluster = Cluster::builder().extra_args(&[&limit]).start().await;
+    let cluster = Cluster::builder()
+        .extra_args(&[&limit, super::fairness::LONG_REQUESTS])
+        .start()
+        .await;
     let (client, large) = (connect(&cluster), "v".repeat(1 << 20));
     for number in 0..=CALLS * PUTS_EACH {
         put(&client, &key(number), &large).await;

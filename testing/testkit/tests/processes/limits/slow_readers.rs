@@ -85,7 +85,8 @@ pub async fn metric(member: &Member, sample: &str) -> f64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lists_transactions_and_live_events_pass_watchers_that_catch_up_slowly() {
-    let _turn = beside_others().await;
+    // The member takes a client for a slow one if it needs a second for a megabyte.
+    let _turn = crate::measuring().await;
     for value_bytes in [5_000, 1_000_000] {
         let flags = ["--memory-limit-bytes=268435456"];
         let cluster = Cluster::builder().extra_args(&flags).start().await;

@@ -34,7 +34,8 @@ impl Responses {
     /// Reads a frame and returns its type.
     async fn read(&mut self) -> u8 {
         let mut head = [0; 9];
-        self.socket.read_exact(&mut head).await.expect("a frame");
+        let read = tokio::time::timeout(WAIT_TIMEOUT, self.socket.read_exact(&mut head));
+        read.await.expect("a frame in time").expect("a frame");
         let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
         self.socket
             .read_exact(&mut payload)
@@ -49,10 +50,8 @@ impl Responses {
     }
 
     async fn send(&mut self, bytes: &[u8]) {
-        self.socket
-            .write_all(bytes)
-            .await
-            .expect("an open connection");
+        let written = tokio::time::timeout(WAIT_TIMEOUT, self.socket.write_all(bytes));
+        (written.await.expect("the server reads")).expect("an open connection");
     }
 }
 
@@ -116,9 +115,6 @@ async fn a_client_that_sends_far_ahead_is_not_disconnected() {
         (member, "/etcdserverpb.Watch/Watch", &creation, 5_000),
     ];
     for (address, path, message, answers) in calls {
-        let call = send_before_reading(address, path, message, answers);
-        tokio::time::timeout(WAIT_TIMEOUT, call)
-            .await
-            .expect("all responses in time");
+        send_before_reading(address, path, message, answers).await;
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 
 use crate::durability::failpoints;
-use crate::limits::fairness::sample;
+use crate::limits::fairness::{patient, sample};
 use crate::{beside_others, put};
 
 /// Returns the database that `snapshot save` would write, without its digest.
@@ -38,7 +38,7 @@ async fn snapshots_and_defragmentations_end_under_steady_writes() {
     load.wait_for(100).await;
     // With this disk, entries are applied during each commit of the database.
     cluster.member(0).set_sync_time(Duration::from_millis(40));
-    let client = cluster.client(0);
+    let client = patient(&cluster, 0);
     for round in 0..3 {
         let marker = format!("written before snapshot {round}");
         put(&client, "marker", &marker).await;
@@ -55,7 +55,7 @@ async fn snapshots_and_defragmentations_end_under_steady_writes() {
 async fn background_work_pauses_only_while_clients_write() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().in_cloud().start().await;
-    let client = cluster.client(0);
+    let client = patient(&cluster, 0);
     let pauses = async |work: &str| {
         let name = format!("ferrite_pacing_{work}_pause_seconds_count");
         sample(&cluster, 0, &name).await
@@ -66,17 +66,18 @@ async fn background_work_pauses_only_while_clients_write() {
     drop(filling.stop().await);
     // With large values, the database would grow faster than a busy machine copies it.
     let load = Workload::new().start(&cluster);
-    wait_until("each kind of work pauses", async || {
-        calls::compact(&client, put(&client, "k", "v").await).await;
-        defragment(&client).await;
-        save_snapshot(&client).await;
-        let mut counts = Vec::new();
-        for work in ["compaction", "defragmentation", "transfer"] {
-            counts.push(pauses(work).await);
-        }
-        counts.iter().all(|count| *count > 0.0)
-    })
-    .await;
+    // Short pauses add up, and count for the work that takes them. Each kind therefore runs alone.
+    for work in ["defragmentation", "transfer", "compaction"] {
+        wait_until(&format!("a {work} pauses"), async || {
+            match work {
+                "defragmentation" => defragment(&client).await,
+                "transfer" => drop(save_snapshot(&client).await),
+                _ => calls::compact(&client, put(&client, "k", "v").await).await,
+            }
+            pauses(work).await > 0.0
+        })
+        .await;
+    }
     drop(load.stop().await);
     wait_until("the load is gone", async || {
         sample(&cluster, 0, "ferrite_pacing_load").await < 1e-4
@@ -98,7 +99,7 @@ async fn a_physical_compaction_does_not_wait_for_later_compactions() {
     ];
     let builder = Cluster::builder().extra_args(&slowly);
     let cluster = builder.in_cloud().start().await;
-    let client = cluster.client(0);
+    let client = patient(&cluster, 0);
     let write_garbage = async || {
         let mut revision = 0;
         for _ in 0..10 {
@@ -137,6 +138,6 @@ async fn a_defragmentation_under_load_passes_its_failpoint_once() {
     let load = Workload::new().value_bytes(10_000).start(&cluster);
     load.wait_for(100).await;
     failpoints::set(&address, "defragBeforeCopy", r#"1*sleep("200ms")->panic"#);
-    defragment(&cluster.client(0)).await;
+    defragment(&patient(&cluster, 0)).await;
     load.stop().await.check(&cluster).await;
 }

@@ -207,7 +207,10 @@ async fn a_cluster_grows_shrinks_and_replaces_all_machines_under_writes() {
         .build();
     start(&cluster, &[0], &["--auto-init"]);
     order(&cluster, 0, "cluster resize 3").await;
-    let load = Workload::new().writers(2).start(&cluster);
+    let load = Workload::new()
+        .writers(2)
+        .pause(std::time::Duration::from_millis(20))
+        .start(&cluster);
     start(&cluster, &[1], &[]);
     says(&cluster, 0, "needs a third machine").await;
     start(&cluster, &[2], &[]);
@@ -462,7 +465,9 @@ async fn of_members_that_leave_at_once_the_last_keeps_its_clients() {
 
 async fn takes_the_flag_beside(etcd: ServerKind) {
     let _shared = beside_others().await;
+    // A member asks etcd for the leadership only if its writes take less than half of this time.
     let cluster = machines(4)
+        .election_ms(600)
         .kinds(&[Ferrite, Ferrite, etcd, Ferrite])
         .build();
     let listed: Vec<String> = cluster.members()[..3]

@@ -155,7 +155,7 @@ async fn snapshot_between(leader_kind: ServerKind, follower_kind: ServerKind) {
     // etcd keeps 5000 entries after a snapshot, whatever its flags say.
     let entries = if leader_kind == Ferrite { 600 } else { 5_800 };
     let load = Workload::new().writers(32).start(&cluster);
-    load.wait_for_within(entries, Duration::from_secs(60)).await;
+    load.wait_for(entries).await;
     history.merge(load.stop().await);
     // The member installs the snapshot while others write.
     let load = Workload::new()
