@@ -68,7 +68,7 @@ pub enum Effect {
     ClusterAttributes,
     /// This member was removed from the cluster.
     RemovedSelf,
-    /// The quota is exceeded: propose the NOSPACE alarm, and answer the client after that.
+    /// The quota is exceeded: propose the NOSPACE alarm.
     RaiseNoSpace,
     /// The entry is the leader's first one of its term.
     FirstCommitInTerm,
@@ -479,7 +479,7 @@ impl Applier {
                 let fits = self.fits(kv::put_cost(put));
                 self.permit_with_leases(request, |may| may.put(put))
                     .and_then(|()| self.put(put))
-                    .and_then(|response| within_quota(fits, response, &mut effects))
+                    .inspect(|_| alarm_unless(fits, &mut effects))
             }
         } else if let Some(txn) = &request.txn {
             let cost = kv::txn_cost(txn);
@@ -491,7 +491,7 @@ impl Applier {
                 let fits = self.fits(cost);
                 self.permit_with_leases(request, |may| may.txn(txn))
                     .and_then(|()| self.txn(txn, skip_ranges))
-                    .and_then(|response| within_quota(fits, response, &mut effects))
+                    .inspect(|_| alarm_unless(fits, &mut effects))
             }
         } else if let Some(grant) = &request.lease_grant {
             if corrupt {
@@ -501,7 +501,7 @@ impl Applier {
             } else {
                 let fits = self.fits(kv::LEASE_GRANT_COST);
                 self.grant(grant, &mut effects)
-                    .and_then(|response| within_quota(fits, response, &mut effects))
+                    .inspect(|_| alarm_unless(fits, &mut effects))
             }
         } else if let Some(delete) = &request.delete_range {
             self.unless_corrupt(corrupt, |state| {
@@ -809,17 +809,10 @@ fn applied_without_request(effects: Vec<Effect>) -> Applied {
     }
 }
 
-/// The write was executed. As in etcd, only the response reports the exceeded quota.
-fn within_quota(
-    fits: bool,
-    response: Response,
-    effects: &mut Vec<Effect>,
-) -> Result<Response, ApplyError> {
-    if fits {
-        Ok(response)
-    } else {
+/// Asks for the alarm after a write that exceeds this member's quota. Every member has executed that write, so it succeeds.
+fn alarm_unless(fits: bool, effects: &mut Vec<Effect>) {
+    if !fits {
         effects.push(Effect::RaiseNoSpace);
-        Err(ApplyError::NoSpace)
     }
 }
 

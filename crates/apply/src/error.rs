@@ -8,7 +8,7 @@ pub enum ApplyError {
     /// The store refused the request.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// The NOSPACE alarm is raised, or (in the response only) the quota is exceeded.
+    /// The NOSPACE alarm is raised.
     #[error("database space exceeded")]
     NoSpace,
     /// The CORRUPT alarm is raised.

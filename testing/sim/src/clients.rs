@@ -537,14 +537,11 @@ impl World {
             return;
         };
         self.lease_answered(id, answer);
-        let quota = self.plan.quota_bytes.is_some();
         // A write takes effect although its response needs an unreadable pair.
         let is_unreadable = answer
             .as_ref()
             .is_err_and(|error| self.is_read_failure(request.member_index, &error.to_string()));
-        if !is_unreadable
-            && let Err(reason) = check_response(answer, &outcome, request.frontier, quota)
-        {
+        if !is_unreadable && let Err(reason) = check_response(answer, &outcome, request.frontier) {
             self.fail(format!("request {id}: {reason}"));
         }
         if let Some(op) = request.op {
@@ -736,18 +733,11 @@ fn check_txn_response(txn: &TxnResponse, outcome: &Outcome) -> Result<(), String
         .try_for_each(|(range, want)| same_range(&range.kvs, want))
 }
 
-fn check_response(
-    answer: &ProposalResult,
-    outcome: &Outcome,
-    frontier: i64,
-    quota: bool,
-) -> Result<(), String> {
+fn check_response(answer: &ProposalResult, outcome: &Outcome, frontier: i64) -> Result<(), String> {
     let response = match answer {
         Ok(response) => response,
         Err(Error::Apply(error)) => {
-            // Each member has its own quota, which affects only the response.
-            let full = quota && *error == ApplyError::NoSpace && outcome.refused.is_none();
-            if full || outcome.refused.as_deref() == Some(&*name_of(error)) {
+            if outcome.refused.as_deref() == Some(&*name_of(error)) {
                 return Ok(());
             }
             return Err(format!("refused with {error:?}, must be {outcome:?}"));

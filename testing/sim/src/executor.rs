@@ -665,7 +665,7 @@ impl World {
         let mut removed = false;
         for event in effects.events {
             match event {
-                NodeEvent::NoSpace { .. } => self.raise_no_space(member_index),
+                NodeEvent::NoSpace => self.raise_no_space(member_index),
                 NodeEvent::RemovedSelf => removed = true,
                 NodeEvent::FirstCommitInTerm | NodeEvent::ClusterAttributes => {}
             }

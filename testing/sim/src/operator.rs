@@ -313,7 +313,7 @@ impl World {
         }
     }
 
-    /// A member has exceeded its quota. It raises the alarm, and then answers the client.
+    /// A member has exceeded its quota. It raises the alarm.
     pub(crate) fn raise_no_space(&mut self, member_index: usize) {
         self.stats.count("quotas used up");
         let id = self.members[member_index].id;

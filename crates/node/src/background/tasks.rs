@@ -237,9 +237,7 @@ pub async fn run_event_loop(
                     removed();
                 }
             }
-            Ok(Some(Event::NoSpace { request })) => {
-                node.refuse_for_space(request);
-            }
+            Ok(Some(Event::NoSpace)) => node.raise_no_space(),
         }
         // Events come in bursts, and the apply stage sets the version a moment later.
         if events.is_empty() {

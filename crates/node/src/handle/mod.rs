@@ -22,6 +22,7 @@ mod scrub;
 pub(crate) mod sender_check;
 pub(crate) mod start;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -50,7 +51,6 @@ use crate::threads::raft::RaftThread;
 use crate::threads::refusals::Refusals;
 use admission::Admission;
 use history_filter::HistoryFilter;
-use no_space::NoSpaceAlarm;
 use renewal_batches::RenewalBatches;
 
 struct Threads {
@@ -90,7 +90,7 @@ struct Inner {
     auth: AuthView,
     raft: SharedStage<RaftThread>,
     threads: Mutex<Option<Threads>>,
-    no_space: Arc<NoSpaceAlarm>,
+    is_raising_no_space: AtomicBool,
     history: Arc<HistoryFilter>,
     expiry_observer: OnceLock<ExpiryObserver>,
 }

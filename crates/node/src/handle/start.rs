@@ -128,7 +128,7 @@ impl Node {
             auth,
             raft,
             threads: Mutex::new(Some(threads)),
-            no_space: Arc::default(),
+            is_raising_no_space: false.into(),
             renewal_batches: Mutex::default(),
             forward_failures: Mutex::default(),
             history,

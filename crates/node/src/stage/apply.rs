@@ -571,7 +571,6 @@ impl ApplyStage {
             self.compaction.record_changes(applied.changes.events.len());
             effects.watch.push(WatchChange::Changes(applied.changes));
         }
-        let mut hold = false;
         for effect in applied.effects {
             match effect {
                 Effect::ConfChange(change) => {
@@ -589,12 +588,7 @@ impl ApplyStage {
                     effects.events.push(Event::ClusterAttributes);
                 }
                 Effect::RemovedSelf => effects.events.push(Event::RemovedSelf),
-                Effect::RaiseNoSpace => {
-                    hold = true;
-                    effects.events.push(Event::NoSpace {
-                        request: applied.request_id,
-                    });
-                }
+                Effect::RaiseNoSpace => effects.events.push(Event::NoSpace),
                 Effect::FirstCommitInTerm => {
                     let term = self.applier.progress().term;
                     self.publish_lease(LeaseChange::FirstCommitInTerm(term), now, effects);
@@ -635,10 +629,7 @@ impl ApplyStage {
                 return Ok(());
             }
         }
-        // The reply to a write that exceeded the quota waits for the alarm.
-        if applied.request_id != 0 && hold {
-            (effects.raft).push(RaftInput::AppliedUnanswered(applied.request_id));
-        } else if applied.request_id != 0 {
+        if applied.request_id != 0 {
             effects.answers.push((
                 applied.request_id,
                 applied.outcome.map_err(ApplyError::into),

@@ -62,9 +62,6 @@ pub enum Event {
     ClusterAttributes,
     /// This member was removed from the cluster.
     RemovedSelf,
-    /// The database quota is exceeded. The request is answered after the NOSPACE alarm is raised.
-    NoSpace {
-        /// ID of the request that exceeded the quota.
-        request: u64,
-    },
+    /// A write has exceeded the database quota.
+    NoSpace,
 }

@@ -217,7 +217,7 @@ impl LocalMember {
         if cost == 0 || node.store().backend().size() + cost < quota {
             return Ok(());
         }
-        node.refuse_for_space(0);
+        node.raise_no_space();
         Err(status::no_space())
     }
 

@@ -219,29 +219,28 @@ async fn refused_and_there(kind: ServerKind) -> i64 {
         alarm: pb::AlarmType::Nospace as i32,
         ..Default::default()
     };
-    let alarms = client.maintenance().alarm(request).await.unwrap();
-    assert_eq!(alarms.get_ref().alarms.len(), 1, "{kind:?}");
+    ferrite_testkit::wait_until("the alarm is raised", async || {
+        let alarms = client.maintenance().alarm(request).await.unwrap();
+        alarms.get_ref().alarms.len() == 1
+    })
+    .await;
     there
 }
 
 /// The server checks the quota again when it applies a write. If the quota is exceeded by then, it executes the
-/// write and still returns an error.
+/// write and raises the alarm. etcd returns an error for that write.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ETCD_ORACLE_DIR"]
-async fn a_write_that_exceeds_the_quota_at_apply_is_executed_and_returns_an_error() {
-    const TRIES: usize = 5;
+async fn a_write_that_is_refused_for_space_was_not_executed_unlike_in_etcd() {
+    const TRIES: usize = 6;
     let _turn = beside_others().await;
-    for kind in [ServerKind::Ferrite, ServerKind::Etcd] {
-        // Which writes are in progress when the file grows depends on timing.
-        let mut tries = 0..TRIES;
-        let met = loop {
-            if refused_and_there(kind).await > 0 {
-                break true;
-            }
-            if tries.next().is_none() {
-                break false;
-            }
-        };
-        assert!(met, "{kind:?}: what was refused was never there");
+    // Which writes are in progress when the file grows depends on timing.
+    let mut executed_by_etcd = 0;
+    for _ in 0..TRIES {
+        assert_eq!(refused_and_there(ServerKind::Ferrite).await, 0);
+        if executed_by_etcd == 0 {
+            executed_by_etcd = refused_and_there(ServerKind::Etcd).await;
+        }
     }
+    assert!(executed_by_etcd > 0, "the load never meets that moment");
 }
