@@ -29,6 +29,19 @@ impl Prng {
         (self.draw() % (n as u64).max(1)) as usize
     }
 
+    /// Returns a random subset of the numbers below `n`, with about three quarters of them. It is never empty.
+    pub fn subset(&mut self, n: usize) -> Vec<usize> {
+        let certain = self.below(n);
+        (0..n)
+            .filter(|it| *it == certain || self.per_mille(750))
+            .collect()
+    }
+
+    /// Returns one of these numbers.
+    pub fn one_of(&mut self, numbers: &[usize]) -> usize {
+        numbers[self.below(numbers.len())]
+    }
+
     /// Returns true with this probability per thousand.
     pub fn per_mille(&mut self, chance: u64) -> bool {
         self.draw() % 1000 < chance

@@ -25,6 +25,8 @@ use crate::safety::Safety;
 
 const WITNESS: usize = 2;
 const EPISODES: usize = 5;
+/// The numbers below this one stand for the faults of an episode.
+const DISTURBANCES: usize = 8;
 /// Rounds of messages in one tick.
 const ROUNDS: u64 = 4;
 /// Ticks in which writes go on after a loss or a restart: a late campaign of up to 30, a stall, and the round trips to a distant witness.
@@ -133,6 +135,7 @@ impl Sites {
             };
             self.members.push(member);
         }
+        let kinds = self.rng.subset(DISTURBANCES);
         for _ in 0..EPISODES {
             let leader = self.calm_down()?;
             match self.rng.below(5) {
@@ -143,7 +146,7 @@ impl Sites {
                     self.stop(at);
                     self.writes_go_on("machines lost beside a witness")?;
                 }
-                _ => self.disturb()?,
+                _ => self.disturb(&kinds)?,
             }
         }
         let leader = self.calm_down()?;
@@ -195,10 +198,10 @@ impl Sites {
         self.writes_go_on("leaders removed beside a witness")
     }
 
-    fn disturb(&mut self) -> Outcome {
+    fn disturb(&mut self, kinds: &[usize]) -> Outcome {
         for _ in 0..self.rng.range(3, 12) {
             let at = self.rng.below(3);
-            match self.rng.below(8) {
+            match self.rng.one_of(kinds) {
                 0 => self.stop(at),
                 1 | 2 => self.start(at)?,
                 3 => self.cut = self.rng.per_mille(700).then_some(at),

@@ -14,8 +14,11 @@ use super::restore::restore;
 use super::{Contents, Outcome, Site};
 use crate::member::peer_url;
 
+/// The numbers below this one stand for the faults. A frequent fault has several.
+pub(super) const KINDS: usize = 24;
+
 impl Site {
-    pub(super) fn fault(&mut self) -> Outcome {
+    pub(super) fn fault(&mut self, kinds: &[usize]) -> Outcome {
         // A known limit: between its first election and its first publication, a history cannot be told from another.
         let mut histories =
             (0..self.members.len()).filter_map(|at| Some(self.running(at)?.history.own()));
@@ -24,7 +27,7 @@ impl Site {
         }
         let (at, ticks) = (self.rng.below(self.members.len()), self.rng.range(1, 60));
         let is_founder = at < self.founders;
-        match self.rng.below(24) {
+        match self.rng.one_of(kinds) {
             0..4 => {
                 self.note(at, "kills");
                 self.stop(at, ticks);

@@ -51,9 +51,10 @@ impl Site {
             });
         }
         self.init()?;
+        let kinds = self.rng.subset(12);
         for _ in 0..OPERATIONS {
             let (at, before) = (self.rng.below(MACHINES), self.voters());
-            match self.rng.below(12) {
+            match self.rng.one_of(&kinds) {
                 0 | 1 => self.resize()?,
                 2 | 3 if before > 1 => self.leave(at)?,
                 4 | 5 if before > 2 => self.lose(at)?,

@@ -153,9 +153,10 @@ impl Site {
         self.become_whole("the first start")?;
         let first_bootstraps = self.stats.get("bootstraps");
         let chance = [10, 25, 60][self.rng.below(3)];
+        let kinds = self.rng.subset(faults::KINDS);
         for _ in 0..FAULT_TICKS {
             if self.rng.per_mille(chance) {
-                self.fault()?;
+                self.fault(&kinds)?;
             }
             self.step()?;
         }
