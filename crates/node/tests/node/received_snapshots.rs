@@ -163,6 +163,41 @@ fn a_snapshot_is_durable_before_its_record_and_both_before_it_is_acknowledged() 
 }
 
 #[test]
+fn the_only_snap_file_stays_until_the_next_one_has_its_record() {
+    for operations in 0..OPERATIONS_MAX {
+        let ((fs, disk), dir) = (disk(operations), config().wal_dir());
+        let options = disk.wal_options(&config(), std::time::Duration::ZERO);
+        let wal = Wal::create(&dir, &Metadata::default(), options).expect("a log");
+        let snaps = disk.snap_dir(&config().snap_dir());
+        let mut stage =
+            LogStage::new(wal, snaps.clone(), MemberId(1), 0, LogIndex::ZERO).with_max_snapshots(1);
+        let mut step = |input| stage.step(&mut VecDeque::from([input]));
+        step(Input::Persist(job())).expect("it writes");
+        let old = (config().snap_dir()).join(format!("{:016x}-{:016x}.snap", TERM.0, INDEX.0));
+        let index = INDEX + 1;
+        let next = fixtures::snapshot(index, TERM, Some(conf_state()), "membership");
+        snaps.save(&next).expect("a file");
+        fs.fail_after(Some(operations));
+        let is_done = step(Input::Snapshot(walpb::Snapshot { index, ..record() })).is_ok();
+        let is_purged = fs.content(&old).is_none();
+        drop(stage);
+        fs.crash();
+        if is_purged {
+            let newest = Wal::newest_valid_snapshot_on(&fs, &dir).expect("a log");
+            assert_eq!(
+                newest.map(|it| it.index),
+                Some(index),
+                "after {operations} operations"
+            );
+            if is_done {
+                return;
+            }
+        }
+    }
+    panic!("the old file is never purged");
+}
+
+#[test]
 fn no_part_of_a_log_has_the_entries_after_a_snapshot_that_does_not_count() {
     let (fs, disk) = disk(1);
     let dir = config().wal_dir();
