@@ -135,7 +135,8 @@ async fn a_read_whose_deadline_has_passed_is_not_executed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn twice_the_capacity_is_refused_on_arrival_and_the_rest_is_answered() {
-    let _turn = beside_others().await;
+    // The client must send 20 MB a second.
+    let _turn = crate::measuring().await;
     let builder = Cluster::builder()
         .election_ms(5_000)
         .variable("GOFAIL_FAILPOINTS", "beforeApplyOneEntryNormal=sleep(50)");
@@ -152,7 +153,7 @@ async fn twice_the_capacity_is_refused_on_arrival_and_the_rest_is_answered() {
         match puts.join_next().await.map(|it| it.expect("no panic")) {
             Some((_, Ok(_))) => {
                 answered += 1;
-                // Two new puts for each answer are twice the capacity, on any machine.
+                // Two new puts for each answer are twice the capacity.
                 room += if refused.is_empty() { 2 } else { 0 };
             }
             Some((number, Err(status))) => {

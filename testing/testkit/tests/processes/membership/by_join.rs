@@ -19,6 +19,11 @@ pub(super) fn machines(count: usize) -> Builder {
         .election_ms(200)
 }
 
+/// Machines for tests that need one leader for many election timeouts, also on a busy host.
+fn steady_machines(count: usize) -> Builder {
+    machines(count).heartbeat_ms(50).election_ms(500)
+}
+
 /// Starts machines whose `--join` lists all peer URLs. The static flags of the test kit stay in place.
 pub(super) fn start(cluster: &Cluster, indexes: &[usize], more: &[&str]) {
     let urls: Vec<&str> = cluster.members().iter().map(|it| it.peer_url()).collect();
@@ -200,7 +205,7 @@ async fn a_cluster_grows_shrinks_and_replaces_all_machines_under_writes() {
         &pki.ca(),
         "--cluster-size=1",
     ];
-    let cluster = machines(8)
+    let cluster = steady_machines(8)
         .encrypted_peers()
         .extra_args(&tls)
         .sync_time(std::time::Duration::from_millis(5))
@@ -243,7 +248,7 @@ async fn a_cluster_grows_shrinks_and_replaces_all_machines_under_writes() {
 #[tokio::test]
 async fn a_spare_replaces_a_dead_voter_and_a_leaver_needs_an_order() {
     let _shared = beside_others().await;
-    let cluster = three_voters(machines(4)).await;
+    let cluster = three_voters(steady_machines(4)).await;
     start(&cluster, &[3], &[]);
     says(&cluster, 3, "admits 3 voters").await;
     cluster.member(2).kill9();
@@ -465,9 +470,8 @@ async fn of_members_that_leave_at_once_the_last_keeps_its_clients() {
 
 async fn takes_the_flag_beside(etcd: ServerKind) {
     let _shared = beside_others().await;
-    // A member asks etcd for the leadership only if its writes take less than half of this time.
-    let cluster = machines(4)
-        .election_ms(600)
+    // A member asks etcd for the leadership only if its writes take less than half an election timeout.
+    let cluster = steady_machines(4)
         .kinds(&[Ferrite, Ferrite, etcd, Ferrite])
         .build();
     let listed: Vec<String> = cluster.members()[..3]

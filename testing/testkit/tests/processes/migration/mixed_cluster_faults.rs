@@ -160,7 +160,9 @@ impl Under {
         pause: Duration,
         random: &mut Random,
     ) -> Self {
-        let mut builder = Cluster::builder().kinds(kinds).in_cloud();
+        // The load must log in within its time limit to turn authentication off again.
+        let builder = Cluster::builder().extra_args(&[crate::security::auth::CHEAP]);
+        let mut builder = builder.kinds(kinds).in_cloud();
         if snapshots {
             builder = builder.snapshot_count(1_000).catchup_entries(100);
         }

@@ -843,8 +843,8 @@ async fn signals_dump_state_and_reload_without_an_exit() {
     put(&cluster.client(0), "a", "v").await;
     member.signal(libc::SIGQUIT);
     member.await_log("what is going on").await;
-    // The log thread may still run after it has answered the put, so its state is not compared.
-    for part in ["queue apply: 0 wait", "raft: StateLeader", " wal: "] {
+    // The stages may still work after they have answered the put, so their queues and states are not compared.
+    for part in ["queue apply: ", "raft: StateLeader", " wal: "] {
         member.await_log(part).await;
     }
     member.signal(libc::SIGHUP);

@@ -189,7 +189,8 @@ async fn the_alarm_names_the_three_largest_prefixes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn top_shows_the_load_of_all_members_over_tls() {
-    let _turn = beside_others().await;
+    // `top` gives each member half a second for its metrics.
+    let _turn = crate::measuring().await;
     let dir = tempfile::tempdir().expect("a directory");
     let pki = Pki::new(dir.path(), "ca");
     let server = pki.issue("server", &CertParams::hosts(&["127.0.0.1"]));
