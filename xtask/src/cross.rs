@@ -10,7 +10,7 @@ use crate::architecture::{Architecture, provide_target};
 use crate::error::{Error, Result};
 use crate::package::release::PROGRAMS;
 use crate::run::{cargo, output, run_visible, say};
-use crate::{root, target_dir, tools};
+use crate::{FEATURES, WORKSPACE, quick_tier, root, target_dir, tools};
 
 /// The crates of the three programs.
 const CRATES: [&str; 3] = ["-pferrite-server", "-pferrite-ctl", "-pferrite-utl"];
@@ -136,15 +136,11 @@ fn macos() -> Result<()> {
     let zig = tools::ZIG.provide()?;
     run_visible(
         cargo()
-            .args([
-                "check",
-                "--locked",
-                "--bins",
-                "--target",
-                TARGET,
-                "-pferrite-dev",
-            ])
-            .args(CRATES)
+            // With this profile, cargo checks the unit tests of each library too.
+            .args(["check", "--profile", "test", "--lib", "--keep-going"])
+            .args(["--locked", "--features", FEATURES, "--target", TARGET])
+            .args(WORKSPACE)
+            .args(quick_tier::exclusions().chain(quick_tier::targets()))
             .env("CC_aarch64_apple_darwin", root().join("xtask/zig-cc"))
             .env("AR_aarch64_apple_darwin", format!("{} ar", zig.display()))
             .env("ZIG", zig)

@@ -7,7 +7,7 @@ pub const PROFILE: &str = "quick";
 pub const VARIABLES: [(&str, &str); 2] = [("FERRITE_SIM_SEEDS", "15"), ("FERRITE_SEEDS", "60")];
 
 /// The packages that are not built: tools that only the other tiers use.
-pub const PACKAGES_LEFT_OUT: [&str; 5] = [
+const PACKAGES_LEFT_OUT: [&str; 5] = [
     "ferrite-bench",
     "ferrite-codegen",
     "ferrite-difftest",
@@ -16,10 +16,10 @@ pub const PACKAGES_LEFT_OUT: [&str; 5] = [
 ];
 
 /// The programs that the tests and the walkthrough start.
-pub const PROGRAMS: [&str; 4] = ["etcd", "etcdctl", "etcdutl", "ferrite-dev"];
+const PROGRAMS: [&str; 4] = ["etcd", "etcdctl", "etcdutl", "ferrite-dev"];
 
 /// The test programs besides the unit tests of each library.
-pub const TEST_PROGRAMS: [&str; 20] = [
+const TEST_PROGRAMS: [&str; 20] = [
     "bolt",
     "client",
     "contract",
@@ -65,6 +65,19 @@ const MODULES_LEFT_OUT: [(&str, &str); 7] = [
     ("crates/peer/tests/peer/main.rs", "members"),
     ("crates/raft/tests/raft/main.rs", "random"),
 ];
+
+/// Returns the options of cargo that leave the other tiers' packages out.
+pub fn exclusions() -> impl Iterator<Item = &'static str> + Clone {
+    PACKAGES_LEFT_OUT
+        .iter()
+        .flat_map(|name| ["--exclude", name])
+}
+
+/// Returns the options of cargo that select the programs and the test programs.
+pub fn targets() -> impl Iterator<Item = &'static str> {
+    let programs = PROGRAMS.iter().flat_map(|name| ["--bin", name]);
+    programs.chain(TEST_PROGRAMS.iter().flat_map(|name| ["--test", name]))
+}
 
 /// Whether the tier runs this test of a program that it builds.
 #[must_use]

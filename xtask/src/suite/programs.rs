@@ -96,12 +96,8 @@ fn cargo_runs(build: Build) -> Vec<Vec<&'static str>> {
     if build == Build::Whole {
         return vec![vec!["build", "--profile", PROFILE, "--bins", "--tests"]];
     }
-    let each = |option, names: &'static [&str]| names.iter().flat_map(move |name| [option, *name]);
-    let common =
-        each("--exclude", &quick_tier::PACKAGES_LEFT_OUT).chain(["--profile", quick_tier::PROFILE]);
-    let programs = (["build"].into_iter().chain(common.clone()))
-        .chain(each("--bin", &quick_tier::PROGRAMS))
-        .chain(each("--test", &quick_tier::TEST_PROGRAMS));
+    let common = quick_tier::exclusions().chain(["--profile", quick_tier::PROFILE]);
+    let programs = (["build"].into_iter().chain(common.clone())).chain(quick_tier::targets());
     // `cargo build` selects the unit tests only together with all other tests.
     let units = ["test", "--no-run", "--lib"].into_iter().chain(common);
     vec![programs.collect(), units.collect()]
