@@ -50,6 +50,8 @@ enum Source {
 enum InCi {
     Required,
     Optional,
+    /// Required if the clone has this commit.
+    WithCommit(&'static str),
 }
 
 #[rustfmt::skip]
@@ -66,9 +68,9 @@ const NEEDS: &[(&str, InCi, Source)] = &[
     ("FERRITE_HELM", InCi::Required, Source::Download(tools::HELM_PROGRAM, || tools::HELM.provide())),
     ("kubelet", InCi::Optional, Source::Custom(node_tools::are_usable, node_tools::provide)),
     ("FERRITE_PROMTOOL", InCi::Optional, Source::Download(tools::PROMTOOL_PROGRAM, tools::promtool)),
-    (previous::V0_1.variable, InCi::Optional, Source::Download(previous::V0_1.program, || previous::program(previous::V0_1))),
-    (previous::V0_2.variable, InCi::Optional, Source::Download(previous::V0_2.program, || previous::program(previous::V0_2))),
-    (previous::V0_3.variable, InCi::Optional, Source::Download(previous::V0_3.program, || previous::program(previous::V0_3))),
+    (previous::V0_1.variable, InCi::WithCommit(previous::V0_1.commit), Source::Download(previous::V0_1.program, || previous::program(previous::V0_1))),
+    (previous::V0_2.variable, InCi::WithCommit(previous::V0_2.commit), Source::Download(previous::V0_2.program, || previous::program(previous::V0_2))),
+    (previous::V0_3.variable, InCi::WithCommit(previous::V0_3.commit), Source::Download(previous::V0_3.program, || previous::program(previous::V0_3))),
     ("FERRITE_RAFT_SCRIPTS", InCi::Optional, Source::Variable(Some("../shared/reference/raft-testdata"))),
     ("FERRITE_SURFACE", InCi::Optional, Source::Variable(Some("../shared/reference/etcd-surface.md"))),
     ("FERRITE_BACKUP_PLACE", InCi::Optional, Source::Variable(None)),
@@ -147,7 +149,11 @@ impl<'a> Reason<'a> {
 /// Whether CI fails without this.
 #[must_use]
 pub fn is_required_in_ci(name: &str) -> bool {
-    lookup(name).is_some_and(|(_, in_ci, _)| in_ci == InCi::Required)
+    lookup(name).is_some_and(|(_, in_ci, _)| match in_ci {
+        InCi::Required => true,
+        InCi::Optional => false,
+        InCi::WithCommit(commit) => previous::is_in_clone(commit),
+    })
 }
 
 /// What this machine has. Dropping it stops a Docker engine that it has started.

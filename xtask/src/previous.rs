@@ -81,6 +81,13 @@ pub fn program(version: Version) -> Result<PathBuf> {
     Ok(program)
 }
 
+/// Whether this clone has the commit. A shallow one may lack it.
+#[must_use]
+pub fn is_in_clone(commit: &str) -> bool {
+    let mut git = Command::new("git");
+    output(git.args(["cat-file", "-e", commit]).current_dir(root())).is_ok()
+}
+
 fn check_out(commit: &str, dir: &Path) -> Result<()> {
     // An interrupted build leaves its source.
     let _ = std::fs::remove_dir_all(dir);
