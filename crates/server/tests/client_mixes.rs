@@ -227,9 +227,7 @@ fn every_mix_stays_within_the_limit_and_fast_clients_are_served() {
     if let Ok(flags) = std::env::var(FLAGS) {
         return serve(&flags);
     }
-    let seeds = std::env::var("FERRITE_SEED").map_or(vec![1], |seed| vec![seed.parse().unwrap()]);
+    let seed = std::env::var("FERRITE_SEED").or(std::env::var("FERRITE_FIRST_SEED"));
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    seeds
-        .into_iter()
-        .for_each(|seed| runtime.block_on(run_mix(seed)));
+    runtime.block_on(run_mix(seed.map_or(1, |seed| seed.parse().unwrap())));
 }

@@ -39,7 +39,7 @@ fn settings(seed: u64, sequences: u64) -> Settings {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn random_requests_get_the_same_responses_as_from_etcd() {
-    let seed = number("FERRITE_SEED").unwrap_or(1);
+    let seed = (number("FERRITE_SEED").or(number("FERRITE_FIRST_SEED"))).unwrap_or(1);
     let wanted = number("FERRITE_SEQUENCES").unwrap_or(SEQUENCES);
     let session = Session::new(settings(seed, wanted));
     let summary = session.run(|failure| eprintln!("seed {seed}, {failure}\n"));

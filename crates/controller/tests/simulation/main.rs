@@ -74,7 +74,10 @@ fn the_cluster_stays_safe_and_settles() {
             .ok()
             .map(|it| it.parse::<u64>().unwrap())
     };
-    let seeds = number("SEED").map_or(0..number("SEEDS").unwrap_or(SEEDS), |it| it..it + 1);
+    let first = number("FERRITE_FIRST_SEED").unwrap_or(0);
+    let seeds = number("SEED").map_or(first..first + number("SEEDS").unwrap_or(SEEDS), |it| {
+        it..it + 1
+    });
     let (mut missing, mut failures) = (BTreeSet::from(MILESTONES), Vec::new());
     for seed in seeds {
         let mut world = World::new(seed);

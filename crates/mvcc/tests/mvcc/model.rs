@@ -755,7 +755,8 @@ fn random_requests_equal_the_model() {
         run(seed.parse().expect("a number"), 400);
         return;
     }
-    for seed in 0..150 {
+    let first = std::env::var("FERRITE_FIRST_SEED").map_or(0, |it| it.parse().expect("a number"));
+    for seed in first..first + 150 {
         run(seed, 400);
     }
 }

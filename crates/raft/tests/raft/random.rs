@@ -772,7 +772,8 @@ fn random_groups_stay_safe_and_recover() {
     let (mut committed, mut reads, mut snapshots, mut leaders) = (0, 0, 0, 0);
     let runs = steps.div_ceil(STEPS_A_RUN);
     let mut stuck = 0;
-    for seed in 1..=runs {
+    let first = number("FERRITE_FIRST_SEED").unwrap_or(1);
+    for seed in first..first + runs {
         match catch_unwind(AssertUnwindSafe(|| run(seed, STEPS_A_RUN))) {
             Ok(sim) => {
                 committed += sim.committed.len();
@@ -783,7 +784,7 @@ fn random_groups_stay_safe_and_recover() {
             }
             Err(panic) => {
                 eprintln!(
-                    "replay: RAFT_RANDOM_SEED={seed} cargo test -p ferrite-raft --test random"
+                    "replay: RAFT_RANDOM_SEED={seed} cargo test -p ferrite-raft --test raft random::"
                 );
                 resume_unwind(panic);
             }
