@@ -8,6 +8,10 @@ on:
 permissions:
   contents: read
 
+env:
+  # The lints and the counts of instructions depend on the compiler.
+  RUSTUP_TOOLCHAIN: "1.95.0"
+
 jobs:
   long:
     runs-on: ubuntu-24.04
@@ -21,6 +25,7 @@ jobs:
       CARGO_INCREMENTAL: "0"
       CARGO_PROFILE_DEV_DEBUG: "0"
     steps:
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - uses: actions/checkout@v4
         with:
           # The tests of upgrades build older commits.
@@ -43,5 +48,6 @@ jobs:
       matrix:
         runner: [ubuntu-24.04-arm, macos-15]
     steps:
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - uses: actions/checkout@v4
       - run: cargo xtask test

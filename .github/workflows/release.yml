@@ -7,6 +7,10 @@ on:
 permissions:
   contents: read
 
+env:
+  # The lints and the counts of instructions depend on the compiler.
+  RUSTUP_TOOLCHAIN: "1.95.0"
+
 jobs:
   test:
     uses: ./.github/workflows/test.yml
@@ -22,6 +26,7 @@ jobs:
     env:
       GH_TOKEN: ${{ github.token }}
     steps:
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
