@@ -90,11 +90,20 @@ pub(super) async fn members_until(
     at: usize,
     holds: impl Fn(&[pb::Member]) -> bool,
 ) -> Vec<pb::Member> {
-    eventually("the members are as expected", WAIT_TIMEOUT, async || {
-        let list = calls::try_linearizable_members(&cluster.client(at)).await;
-        Some(list.ok()?.into_inner().members).filter(|it| holds(it))
-    })
-    .await
+    // Each change has its own time limit, because one wait can cover the joins of several members.
+    const CHANGES_MAX: usize = 20;
+    let mut members = Vec::new();
+    for _ in 0..CHANGES_MAX {
+        members = eventually("the members are as expected", WAIT_TIMEOUT, async || {
+            let list = calls::try_linearizable_members(&cluster.client(at)).await;
+            Some(list.ok()?.into_inner().members).filter(|it| *it != members)
+        })
+        .await;
+        if holds(&members) {
+            return members;
+        }
+    }
+    panic!("the members keep changing: {members:?}");
 }
 
 /// Waits until these machines are the voters, and there is no learner. Returns their IDs.

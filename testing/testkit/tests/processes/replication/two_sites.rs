@@ -218,7 +218,8 @@ async fn a_witness_joins_and_turns_into_a_member_and_back() {
 #[tokio::test]
 #[ignore = "needs ETCD_36_DIR"]
 async fn a_witness_follows_a_downgrade_and_no_etcd_takes_its_id() {
-    let _shared = beside_others().await;
+    // `endpoint status` gives each member a second for its metrics.
+    let _turn = crate::measuring().await;
     let cluster = two_sites(Ferrite, Ferrite).start().await;
     let (third, action) = (
         cluster.member(WITNESS),
