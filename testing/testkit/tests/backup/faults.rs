@@ -86,6 +86,8 @@ async fn revisions_compacted_before_they_were_saved_are_a_reported_gap() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_run_waits_and_takes_over() {
     let (cluster, client) = one_member().await;
+    // The kill may come before the state is saved. The older state identifies the cluster only if its revision has a key.
+    put(&client, "k", "0").await;
     // With a short interval, one slow sync lets the second run take over.
     let backup = Backup::of(&cluster).with(&["--every=2s"]);
     let first = backup.start().await;

@@ -214,7 +214,9 @@ async fn a_member_whose_publication_is_inside_its_snapshot_does_not_wait_for_an_
     let cluster = builder.election_ms(crate::STABLE_ELECTION_MS).start().await;
     let leader = cluster.leader().await;
     let (client, member) = (cluster.client(leader), cluster.member((leader + 1) % 3));
-    for _ in 0..3 {
+    // The leader sends entries instead of a snapshot if it has not released its log in time.
+    let mut snapshots = 0;
+    for _ in 0..20 {
         member.kill9();
         for _ in 0..30 {
             put(&client, "k", "v").await;
@@ -225,6 +227,10 @@ async fn a_member_whose_publication_is_inside_its_snapshot_does_not_wait_for_an_
         member.ready(ferrite_testkit::WAIT_TIMEOUT).await;
         drop(load.stop().await);
         assert!(!member.log_contains("failed to publish"));
+        snapshots += usize::from(member.log_contains("applied snapshot"));
+        if snapshots == 3 {
+            break;
+        }
     }
-    assert!(member.log_contains("applied snapshot"));
+    assert!(snapshots > 0);
 }
