@@ -332,6 +332,7 @@ spec:
             - --name=$(POD_NAME)
             - --initial-advertise-peer-urls=https://$(POD_NAME).etcd-peers.$(NAMESPACE).svc:2380
             - --join=https://etcd-0.etcd-peers.$(NAMESPACE).svc:2380,https://etcd-1.etcd-peers.$(NAMESPACE).svc:2380,https://etcd-2.etcd-peers.$(NAMESPACE).svc:2380
+            - --initial-cluster-token=etcd.$(NAMESPACE)
             - --peer-hosts-file=/etc/etcd/peers/hosts
             - --data-dir=/var/lib/etcd/data
             - --listen-client-urls=https://0.0.0.0:2379

@@ -315,6 +315,7 @@ spec:
             - --name=$(POD_NAME)
             - --initial-advertise-peer-urls=http://$(POD_NAME).etcd-peers.$(NAMESPACE).svc:2380
             - --join=http://etcd-0.etcd-peers.$(NAMESPACE).svc:2380,http://etcd-1.etcd-peers.$(NAMESPACE).svc:2380,http://etcd-2.etcd-peers.$(NAMESPACE).svc:2380
+            - --initial-cluster-token=etcd.$(NAMESPACE)
             - --peer-hosts-file=/etc/etcd/peers/hosts
             - --data-dir=/var/lib/etcd/data
             - --listen-client-urls=http://0.0.0.0:2379

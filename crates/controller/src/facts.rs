@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ferrite_lifecycle::answer::{Answer, Running};
 use ferrite_lifecycle::succession::real_urls;
-use ferrite_membership::Member;
+use ferrite_membership::{ClusterId, Member};
 use ferrite_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
@@ -82,7 +82,7 @@ impl Pod {
         self.answer.as_ref()?.running()
     }
 
-    pub(crate) fn cluster_id(&self) -> Option<u64> {
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
         self.answer.as_ref()?.cluster_id()
     }
 

@@ -1,5 +1,7 @@
 //! What the init container of a pod does with its volume. Every pod has one, because an old volume can return at any time.
 
+use ferrite_membership::ClusterId;
+
 use crate::{Phase, Record};
 
 /// What a volume holds.
@@ -8,7 +10,7 @@ pub enum Volume {
     /// No database and no log.
     Empty,
     /// Files of the cluster with this ID, if that can be read.
-    Used(Option<u64>),
+    Used(Option<ClusterId>),
     /// A recovery has begun to replace the files. It is completed also if its order is withdrawn.
     Interrupted,
 }
@@ -49,7 +51,7 @@ pub fn decide(
         (Some(_), Volume::Used(Some(id))) if Some(id) != record.cluster_id => Preparation::Start,
         (Some(_), _) => Preparation::Recover,
         (None, Volume::Used(Some(id))) if record.replaced.contains(&id) => {
-            Preparation::SetAside(id)
+            Preparation::SetAside(id.0)
         }
         (None, Volume::Used(Some(id))) if record.is_confirmed && Some(id) != record.cluster_id => {
             Preparation::Wait(

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ferrite_membership::ClusterId;
 use ferrite_proto::{LogIndex, Term};
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +13,7 @@ use crate::facts::{Facts, RecoveryOrder};
 #[serde(rename_all = "camelCase", default)]
 pub struct Record {
     /// The ID of the cluster, once a member has stated one.
-    pub cluster_id: Option<u64>,
+    pub cluster_id: Option<ClusterId>,
     /// A leader or an order to recover has confirmed that ID. Before, it may come from an outdated volume.
     pub is_confirmed: bool,
     /// The ordinals of its voters. Without a leader, these are all that any member has listed since the last one.
@@ -26,7 +27,7 @@ pub struct Record {
     /// The orders that were taken or rejected.
     pub past_orders: BTreeSet<RecoveryOrder>,
     /// The IDs of the clusters that such orders have replaced.
-    pub replaced: BTreeSet<u64>,
+    pub replaced: BTreeSet<ClusterId>,
 }
 
 /// The log on a volume.

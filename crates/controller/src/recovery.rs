@@ -1,5 +1,6 @@
 //! The controller's side of a recovery. [`crate::preparation`] has that of the pods.
 
+use ferrite_membership::ClusterId;
 use ferrite_proto::{LogIndex, Term};
 
 use crate::beginning::WITHOUT_DATA;
@@ -19,7 +20,7 @@ pub(crate) fn decide(facts: &Facts, is_lost: bool, decision: &mut Decision) -> b
 }
 
 /// The position of a pod's log, if its member runs in this cluster. Ferrite 0.2.0 does not state one.
-fn log_end(pod: &Pod, cluster_id: Option<u64>) -> Option<(Term, LogIndex)> {
+fn log_end(pod: &Pod, cluster_id: Option<ClusterId>) -> Option<(Term, LogIndex)> {
     let running = pod
         .running()
         .filter(|it| Some(it.cluster.id) == cluster_id)?;

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ferrite_membership::{Cluster, DowngradeInfo, Member, Version};
+use ferrite_membership::{Cluster, ClusterId, DowngradeInfo, Member, Version};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::directory::Identity;
 use crate::history::{History, has_begun};
 use crate::orders::Orders;
+use crate::record::{Places, Standing};
 use crate::succession::Entries;
 
 /// The answers of one round of questions, by peer URL.
@@ -54,7 +55,7 @@ impl Answer {
     }
 
     /// The cluster of a member that states one.
-    pub fn cluster_id(&self) -> Option<u64> {
+    pub fn cluster_id(&self) -> Option<ClusterId> {
         match self {
             Answer::Running(it) => Some(it.cluster.id),
             _ => Some(self.joiner()?.identity?.cluster_id),
@@ -62,7 +63,7 @@ impl Answer {
     }
 
     /// Whether `etcdutl recover` has made the cluster of this member from the one with this ID.
-    pub fn is_recovered_from(&self, cluster_id: u64) -> bool {
+    pub fn is_recovered_from(&self, cluster_id: ClusterId) -> bool {
         self.joiner()
             .is_some_and(|it| it.orders.recovered_from.contains(&cluster_id))
     }
@@ -105,6 +106,16 @@ pub struct Joiner {
     pub plan: Option<Plan>,
     /// The orders that it knows.
     pub orders: Orders,
+    /// The digest of its `--initial-cluster-token`, if that is set.
+    pub token: Option<u64>,
+    /// A number that differs at each start of the process. Ferrite 0.3.0 states none.
+    pub run: u64,
+    /// Where it expects the members, if it runs. Ferrite 0.3.0 states none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standing: Option<Standing>,
+    /// The move of all voters that it is ready for.
+    #[serde(skip_serializing_if = "Places::is_empty")]
+    pub proposed: Places,
 }
 
 /// A cluster that is to be bootstrapped.
@@ -112,7 +123,7 @@ pub struct Joiner {
 #[serde(rename_all = "camelCase")]
 pub struct Plan {
     /// Its ID.
-    pub cluster_id: u64,
+    pub cluster_id: ClusterId,
     /// The name of the member that has had the order.
     pub coordinator: String,
     /// Its members, which have different names.
@@ -184,8 +195,20 @@ impl Running {
         }
     }
 
+    /// Whether it states that it has a leader.
+    pub(crate) fn is_led(&self) -> bool {
+        self.role().is_some_and(|role| role.leader.is_some())
+    }
+
+    /// The digest of its token, if it is a voter and states one.
+    pub(crate) fn voter_token(&self) -> Option<u64> {
+        let role = self.role()?;
+        role.token
+            .filter(|_| self.cluster.voters().any(|it| it.id == role.id))
+    }
+
     /// Whether it may be the member with these IDs.
-    pub(crate) fn is_member(&self, cluster_id: u64, id: MemberId) -> bool {
+    pub(crate) fn is_member(&self, cluster_id: ClusterId, id: MemberId) -> bool {
         self.cluster.id == cluster_id && self.role().is_none_or(|role| role.id == id)
     }
 
@@ -232,13 +255,15 @@ pub struct Role {
     pub acknowledged: BTreeSet<MemberId>,
     /// The digest of its `--initial-cluster-token`, if its flags name one.
     pub token: Option<u64>,
+    /// The bytes of a database that it has received so far. Ferrite 0.3.0 states none.
+    pub received: Option<u64>,
 }
 
 /// The part of a [`Cluster`] that a statement carries.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Cluster")]
 struct Membership {
-    id: u64,
+    id: ClusterId,
     members: BTreeMap<MemberId, Member>,
     removed: BTreeSet<MemberId>,
     successors: BTreeMap<MemberId, Member>,

@@ -1,18 +1,19 @@
 //! What a start decides from its data directory alone.
 
 use ferrite_injected_bugs::injected_bug;
+use ferrite_membership::ClusterId;
 use ferrite_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
 use crate::history::History;
-use crate::wait::Wait;
+use crate::wait::{State, Wait};
 
 /// What a data directory records about its member. It stays readable when the log is not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Identity {
     /// The ID of the cluster.
-    pub cluster_id: u64,
+    pub cluster_id: ClusterId,
     /// The ID of the member.
     pub member_id: MemberId,
     /// Its history.
@@ -36,7 +37,7 @@ pub fn wait_for_volumes(database: Option<Identity>, log: Identity) -> Option<Wai
     let fits =
         !database.contradicts(log) || (is_same_member && database.history.continues(log.history));
     (!fits).then(|| Wait {
-        state: "start",
+        state: State::Start,
         reason: "--data-dir and --wal-dir have different histories or cluster IDs".into(),
         way_out: "Mount both volumes of this member. If you have put matching log files back, delete the file history in --wal-dir. If a volume is lost, replace the member; see docs/recover/disaster-recovery.md",
     })

@@ -1,6 +1,7 @@
 //! What the flags of a member say about its cluster.
 
-use ferrite_membership::{Cluster, Member, member_id};
+use ferrite_injected_bugs::injected_bug;
+use ferrite_membership::{Cluster, ClusterId, Member, member_id};
 use ferrite_proto::MemberId;
 
 use crate::history::has_published;
@@ -35,7 +36,7 @@ impl Flags {
         };
         Flags {
             name: name.to_owned(),
-            listed: Cluster::from_members(0, [own]),
+            listed: Cluster::from_members(ClusterId(0), [own]),
             token: DEFAULT_TOKEN.into(),
             is_new: false,
             auto_rejoin: true,
@@ -68,6 +69,15 @@ impl Flags {
 /// The digest of a token, if the flags name one. The flags that `etcdctl member add` prints do not.
 pub fn token_digest(token: &str, is_new: bool) -> Option<u64> {
     (is_new || token != DEFAULT_TOKEN).then(|| member_id(&[], token, None).0)
+}
+
+/// Whether a token is set, some voters have set one, and none has that one. All are digests.
+pub(crate) fn is_other_token(own: Option<u64>, voters: impl IntoIterator<Item = u64>) -> bool {
+    own.is_some_and(|own| {
+        let unset = token_digest(DEFAULT_TOKEN, true);
+        let set: Vec<u64> = voters.into_iter().filter(|it| Some(*it) != unset).collect();
+        !set.is_empty() && !set.contains(&own) && !injected_bug!("token-is-ignored")
+    })
 }
 
 /// Why an empty data directory must not take an ID.

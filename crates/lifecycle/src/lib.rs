@@ -1,7 +1,7 @@
 //! Decides what a member does by itself: bootstrap, join, run, repair, rejoin, wait or end.
 //!
-//! Facts go in: what the data directory holds, the flags, and what other members state about themselves. One step comes out. The
-//! folder `lifecycle` of `ferrite-node` gathers the facts and executes the step.
+//! Facts go in: what the data directory holds, the flags, and what other members state about themselves. One step comes out.
+//! [`machine`] holds all that a process remembers between its steps. `ferrite-supervisor` gathers the facts and executes the steps.
 //!
 //! # Why this is safe
 //!
@@ -27,10 +27,14 @@
 pub mod answer;
 pub mod directory;
 pub mod flags;
+pub mod gate;
 pub mod history;
 pub mod join;
 pub mod log_segments;
+pub mod machine;
+pub mod observation;
 pub mod orders;
+pub mod record;
 pub mod rejoin;
 pub mod repair;
 pub mod start;
@@ -38,4 +42,4 @@ pub mod succession;
 pub mod updated_learners;
 mod wait;
 
-pub use wait::{Backoff, Wait};
+pub use wait::{Backoff, State, Topic, Wait};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ferrite_injected_bugs::injected_bug;
 
-use crate::Wait;
+use crate::wait::{State, Wait};
 
 /// A removal that takes longer is reported as a wait. With a quorum it takes about a second.
 pub const USUAL_TIME: Duration = Duration::from_secs(3);
@@ -45,7 +45,7 @@ impl Removal {
     /// What the member says after [`USUAL_TIME`].
     pub fn wait(&self) -> Wait {
         Wait {
-            state: "log",
+            state: State::Log,
             reason: format!(
                 "segment {:016x} of the log is damaged, and its replacement needs a committed entry",
                 self.through

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use ferrite_membership::ClusterId;
 use ferrite_proto::{LogIndex, MemberId};
 use serde::{Deserialize, Serialize};
 
@@ -51,7 +52,7 @@ pub struct Orders {
     /// The removed IDs whose members may return.
     pub admitted: BTreeSet<MemberId>,
     /// The IDs of the clusters that `etcdutl recover` has replaced by this one.
-    pub recovered_from: BTreeSet<u64>,
+    pub recovered_from: BTreeSet<ClusterId>,
 }
 
 impl Orders {
@@ -74,7 +75,7 @@ impl Orders {
 
     /// The orders of the cluster that replaces the one with this ID. Its log begins again.
     #[must_use]
-    pub fn after_recovery(mut self, cluster_id: u64) -> Orders {
+    pub fn after_recovery(mut self, cluster_id: ClusterId) -> Orders {
         self.size = self.size.map(|size| Size {
             index: LogIndex::ZERO,
             ..size

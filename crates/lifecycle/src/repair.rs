@@ -31,7 +31,6 @@ const READ_ERROR_ATTEMPTS: u32 = 5;
 /// Time for which a leader may be stalled. Most repairs end sooner, and need no election.
 const STALL_MAX: Duration = Duration::from_secs(1);
 
-const STATE: &str = "repair";
 const NO_SOURCE: &str = "Start the other members. If they have sound databases and a quorum, replace this member (etcdctl member remove, \
     then add). Otherwise restore a backup or a snapshot, or stop this member and run etcdutl verify";
 
@@ -101,7 +100,7 @@ pub fn next_step(facts: Facts) -> Step {
 
 fn wait(reason: impl std::fmt::Display, way_out: &'static str) -> Wait {
     Wait {
-        state: STATE,
+        state: crate::wait::State::Repair,
         reason: format!("the database is damaged, and {reason}"),
         way_out,
     }

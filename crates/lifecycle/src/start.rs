@@ -1,7 +1,7 @@
 //! What a member without a usable log decides from the answers of the other members.
 
 use ferrite_injected_bugs::injected_bug;
-use ferrite_membership::{Cluster, Member, member_id};
+use ferrite_membership::{Cluster, ClusterId, Member, member_id};
 use ferrite_proto::MemberId;
 
 use crate::answer::{Answer, Answers, Program, Request, Running, running_at};
@@ -9,7 +9,10 @@ use crate::directory::Identity;
 use crate::flags::{Flags, token_digest};
 use crate::history::{EMPTY_REVISION, History, has_published};
 use crate::succession::{Entries, are_related, real_urls, returning_voter, same_urls};
-use crate::wait::Wait;
+use crate::wait::{State, Wait};
+
+/// A running member connects to an absent one at least twice in this time.
+pub const LISTEN_TIME: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// A data directory without a usable log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +33,7 @@ pub enum Step {
     /// State the request at the own peer URLs, and send it to these members.
     Rejoin {
         /// The ID of their cluster.
-        cluster_id: u64,
+        cluster_id: ClusterId,
         /// Their URLs.
         urls: Vec<String>,
         /// The request.
@@ -60,6 +63,9 @@ pub enum Obstacle {
     /// The member does not choose between clusters.
     #[error("the members at {0} and {1} have different histories or cluster IDs")]
     TwoHistories(String, String),
+    /// The member does not choose between a cluster and its copy.
+    #[error("the members at {0} and {1} belong to two clusters with one ID, and each has a leader")]
+    Twins(String, String),
     /// The files may be the only copy of another history.
     #[error("the data directory has another history or cluster ID than the member at {0}")]
     OtherDirectory(String),
@@ -115,6 +121,9 @@ impl Obstacle {
             Obstacle::TwoHistories(..) => {
                 "Stop the members whose data is to be given up; see docs/recover/disaster-recovery.md"
             }
+            Obstacle::Twins(..) => {
+                "Stop the copy of the cluster, or take its addresses out of --join; see docs/recover/copies.md"
+            }
             Obstacle::OtherDirectory(_) => {
                 "Check --data-dir. To give this data up, move the directory away"
             }
@@ -150,11 +159,11 @@ impl Obstacle {
     /// The wait that a member publishes. `joins` tells whether it has `--join`.
     pub fn wait(&self, joins: bool) -> Wait {
         let (state, reason) = match self {
-            _ if !joins => ("start", format!("--auto-rejoin waits: {self}")),
-            Obstacle::Spare(reason) => ("spare", reason.clone()),
-            Obstacle::Left(reason) => ("left", reason.clone()),
-            Obstacle::LostLog(_) => ("lost", self.to_string()),
-            _ => ("join", self.to_string()),
+            _ if !joins => (State::Start, format!("--auto-rejoin waits: {self}")),
+            Obstacle::Spare(reason) => (State::Spare, reason.clone()),
+            Obstacle::Left(reason) => (State::Left, reason.clone()),
+            Obstacle::LostLog(_) => (State::Lost, self.to_string()),
+            _ => (State::Join, self.to_string()),
         };
         let way_out = match self {
             Obstacle::NoData if joins => {

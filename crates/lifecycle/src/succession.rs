@@ -52,6 +52,13 @@ pub fn same_urls(one: &[String], other: &[String]) -> bool {
     one.len() == other.len() && one.iter().all(|url| other.contains(url))
 }
 
+/// Whether `cluster` lists a member with other URLs than these.
+pub(crate) fn is_misplaced(cluster: &Cluster, id: MemberId, urls: &[String]) -> bool {
+    cluster
+        .member(id)
+        .is_some_and(|it| !same_urls(&real_urls(it), urls))
+}
+
 /// The ID that follows a lost one. It tells whether the member is to vote.
 fn successor(lost_id: MemberId, votes: bool) -> MemberId {
     let role = match votes {

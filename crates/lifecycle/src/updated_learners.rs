@@ -39,6 +39,7 @@ pub fn before_promotion(cluster: &Cluster, id: MemberId) -> Option<ConfChange> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ferrite_membership::ClusterId;
 
     #[test]
     fn a_promotion_restores_the_role_only_where_an_older_member_may_have_lost_it() {
@@ -48,7 +49,8 @@ mod tests {
             is_learner,
             ..Member::default()
         };
-        let mut cluster = Cluster::from_members(1, vec![member(1, false), member(2, true)]);
+        let mut cluster =
+            Cluster::from_members(ClusterId(1), vec![member(1, false), member(2, true)]);
         for minor in [5, 6] {
             cluster.version = Some(Version::new(3, minor, 0));
             let change = before_promotion(&cluster, MemberId(2)).expect("an update");

@@ -2,11 +2,87 @@
 
 use std::time::Duration;
 
+/// The work that waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum State {
+    /// The member starts.
+    Start,
+    /// An empty member finds no cluster.
+    Init,
+    /// A newcomer enters.
+    Join,
+    /// The cluster is full.
+    Spare,
+    /// An operator has removed the member.
+    Left,
+    /// The log is lost, and an operator decides.
+    Lost,
+    /// The cause of a removal is unknown.
+    Removed,
+    /// The member runs at a URL that is not listed.
+    Move,
+    /// Another cluster or history is in sight.
+    History,
+    /// A member that has lost its log gets a new ID.
+    Rejoin,
+    /// The database is damaged.
+    Repair,
+    /// A segment of the log is damaged.
+    Log,
+    /// No election can succeed.
+    Quorum,
+    /// Another program runs under the ID of the witness.
+    Witness,
+}
+
+impl State {
+    /// The word in logs, probes and metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            State::Start => "start",
+            State::Init => "init",
+            State::Join => "join",
+            State::Spare => "spare",
+            State::Left => "left",
+            State::Lost => "lost",
+            State::Removed => "removed",
+            State::Move => "move",
+            State::History => "history",
+            State::Rejoin => "rejoin",
+            State::Repair => "repair",
+            State::Log => "log",
+            State::Quorum => "quorum",
+            State::Witness => "witness",
+        }
+    }
+}
+
+/// The part of a member that waits. Each has at most one wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Topic {
+    /// The start of the member.
+    Start,
+    /// The repair of its database.
+    Repair,
+    /// The replacement of a damaged log segment.
+    Log,
+    /// The replacement of a member that has lost its log.
+    Rejoin,
+    /// A member with another history.
+    History,
+    /// A member that joins or moves.
+    Join,
+    /// A write of the file `orders`.
+    Record,
+    /// An election that cannot succeed.
+    Quorum,
+}
+
 /// Why a member does not go on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wait {
-    /// One word for the work that waits.
-    pub state: &'static str,
+    /// The work that waits.
+    pub state: State,
     /// What it waits for.
     pub reason: String,
     /// What an operator can do.
@@ -17,7 +93,7 @@ impl Wait {
     /// The wait of a cluster whose witness does not help to remove the leader.
     pub fn removal_of_only_copy() -> Wait {
         Wait {
-            state: "quorum",
+            state: State::Quorum,
             reason: "no write passes, because the log holds the removal of the leader, which has the only copy".into(),
             way_out: "Start the other member with data. If there is none, stop the leader and run etcdutl recover on it; see docs/start/two-sites.md",
         }
@@ -26,7 +102,7 @@ impl Wait {
     /// The wait of a member that gets messages of another program under the ID of the witness. `etcdctl` knows its state.
     pub fn false_witness() -> Wait {
         Wait {
-            state: "witness",
+            state: State::Witness,
             reason: "another program runs under the ID of the witness, and counts for no quorum"
                 .into(),
             way_out: "Stop it, and give that machine a new ID; see docs/start/two-sites.md",
@@ -36,7 +112,7 @@ impl Wait {
     /// The wait of a cluster whose witness refuses its vote to this member.
     pub fn behind_witness(member: &str) -> Wait {
         Wait {
-            state: "quorum",
+            state: State::Quorum,
             reason: format!(
                 "{member} cannot be elected, because it lacks entries that the witness has acknowledged: it was behind, or it runs etcd and has lost power while it led alone"
             ),

@@ -134,6 +134,7 @@ pub fn load<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id::ClusterId;
 
     #[test]
     fn membership_buckets_have_etcds_bytes_and_round_trip() {
@@ -153,7 +154,7 @@ mod tests {
             br#"{"target-version":"3.6.0","enabled":true}"#
         );
         let mut cluster = Cluster {
-            id: 9,
+            id: ClusterId(9),
             ..Cluster::default()
         };
         load(
@@ -166,7 +167,7 @@ mod tests {
             ],
         )
         .expect("loads");
-        assert_eq!(cluster.id, 9);
+        assert_eq!(cluster.id, ClusterId(9));
         assert_eq!(cluster.member(MemberId(0xabc)), Some(&member));
         assert!(cluster.is_removed(MemberId(0xdef)));
         assert_eq!(cluster.version, Some(Version::new(3, 7, 0)));
@@ -190,7 +191,7 @@ mod tests {
     #[test]
     fn damaged_membership_records_are_reported_and_change_nothing() {
         let mut cluster = Cluster {
-            id: 9,
+            id: ClusterId(9),
             ..Cluster::default()
         };
         let before = cluster.clone();

@@ -6,7 +6,7 @@ use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, ConfState};
 
 use crate::error::Error;
-use crate::id::{cluster_id, member_id};
+use crate::id::{ClusterId, cluster_id, member_id};
 use crate::initial;
 use crate::member::{ConfChangeContext, Member};
 use crate::version::{DowngradeInfo, Version};
@@ -18,7 +18,7 @@ pub const MAX_LEARNERS_DEFAULT: usize = 1;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     /// ID of the cluster. It is set at bootstrap and never changes.
-    pub id: u64,
+    pub id: ClusterId,
     /// Members by ID.
     pub members: BTreeMap<MemberId, Member>,
     /// IDs of removed members. They can never be used again.
@@ -36,7 +36,7 @@ pub struct Cluster {
 impl Default for Cluster {
     fn default() -> Cluster {
         Cluster {
-            id: 0,
+            id: ClusterId(0),
             members: BTreeMap::new(),
             removed: BTreeSet::new(),
             successors: BTreeMap::new(),
@@ -85,7 +85,7 @@ impl Cluster {
     }
 
     /// Creates a cluster from the members of a running one, as returned by `/members`.
-    pub fn from_members(id: u64, members: impl IntoIterator<Item = Member>) -> Cluster {
+    pub fn from_members(id: ClusterId, members: impl IntoIterator<Item = Member>) -> Cluster {
         let members = members
             .into_iter()
             .map(|member| (member.id, member))

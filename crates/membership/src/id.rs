@@ -1,7 +1,21 @@
 //! Member and cluster IDs: the first eight bytes of a SHA-1 hash, as in etcd.
 
 use ferrite_proto::MemberId;
+use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
+
+/// The ID of a cluster. Copies of a cluster have it too, so it does not prove that two members belong together.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+#[serde(transparent)]
+pub struct ClusterId(pub u64);
+
+impl std::fmt::LowerHex for ClusterId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}
 
 /// Computes a member's ID from its peer URLs and the cluster token. For a member that is added to a running cluster,
 /// the token is empty and the current time in seconds since 1970 is included.
@@ -20,14 +34,14 @@ pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<i64>) -
 }
 
 /// Computes a cluster's ID from those of its initial members, in any order.
-pub fn cluster_id(ids: &[MemberId]) -> u64 {
+pub fn cluster_id(ids: &[MemberId]) -> ClusterId {
     let mut sorted = ids.to_vec();
     sorted.sort_unstable();
     let mut hash = Sha1::new();
     for id in sorted {
         hash.update(id.0.to_be_bytes());
     }
-    first_eight(hash)
+    ClusterId(first_eight(hash))
 }
 
 fn first_eight(hash: Sha1) -> u64 {

@@ -25,7 +25,7 @@ pub mod version_policy;
 pub use bootstrap::conf_change_for_bootstrap;
 pub use cluster::{Change, Cluster};
 pub use error::Error;
-pub use id::{cluster_id, member_id};
+pub use id::{ClusterId, cluster_id, member_id};
 pub use initial::parse_initial_cluster;
 pub use member::{ConfChangeContext, Member, members_json, witness_name};
 pub use v2request::{V2Request, decode_v2_request};

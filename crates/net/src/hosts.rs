@@ -45,7 +45,7 @@ fn read(path: &Path) -> String {
 fn entries(hosts: &str) -> impl Iterator<Item = (IpAddr, &str)> {
     let lines = hosts
         .trim_start_matches('\u{feff}')
-        .lines()
+        .split(['\n', '\r'])
         .filter_map(|line| {
             let mut words = line.split('#').next()?.split_whitespace();
             let address: IpAddr = words.next()?.parse().ok()?;

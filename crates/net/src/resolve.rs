@@ -156,6 +156,14 @@ fn shared_lookup(host: &str) -> io::Result<Arc<Lookup>> {
 /// If a hostname with a trailing dot, as DNS returns it, is unknown, tries again without the dot, because hosts files
 /// list names without it. In a URL, the interface of a link-local address follows `%25` instead of `%`.
 fn ask_system(host: &str) -> io::Result<Vec<SocketAddr>> {
+    // The C library does not end a line at CR, and would give every name in such a file its first address.
+    let hosts = hosts_file();
+    if hosts.lines().any(|line| line.contains('\r')) {
+        let listed = hosts::addresses(&hosts, host);
+        if !listed.is_empty() {
+            return Ok(listed.into_iter().map(|ip| (ip, 0).into()).collect());
+        }
+    }
     let ask = |host: &str| (host, 0).to_socket_addrs().map(Iterator::collect);
     ask(host).or_else(|error| match host.strip_suffix('.') {
         Some(name) => ask(name),

@@ -4,16 +4,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ferrite_lifecycle::answer::Joiner;
-use ferrite_lifecycle::directory::Identity;
-use ferrite_lifecycle::join::search::{Scope, Search};
+use ferrite_datadir::files::DatabaseFiles;
+use ferrite_datadir::{DataDir, DatabaseOptions};
 use ferrite_membership::Version;
 use ferrite_metrics::Metrics;
 use ferrite_peer::Dialer;
 
-use crate::files::DatabaseFiles;
 use crate::memory::{Budget, Share};
-use crate::presence::Presence;
 
 /// The configuration of a node. The paths need not exist yet.
 #[derive(Debug, Clone)]
@@ -88,8 +85,6 @@ pub struct Config {
     pub warn_apply: Duration,
     /// Opens connections to other members.
     pub dialer: Dialer,
-    /// What this process says about itself.
-    pub presence: Arc<Presence>,
     /// Background tasks: checks, compaction, leases and versions.
     pub maintenance: MaintenanceConfig,
     /// The metrics of this process.
@@ -218,108 +213,51 @@ impl Retention {
     pub const PERIOD_MIN: Duration = Duration::from_nanos(10);
 }
 
-/// Options for opening the database file.
-#[derive(Debug, Clone, Copy)]
-pub struct DatabaseOptions {
-    /// Skip every fsync.
-    pub no_sync: bool,
-    /// Size of the page cache in bytes. Other reads go to the operating system's page cache.
-    pub cache_bytes: usize,
-}
-
 impl Config {
     /// The shares of the memory limit.
     pub fn budget(&self) -> Budget {
         Budget::of(self.memory_limit)
     }
 
-    /// Options for opening the database file.
-    pub fn database_options(&self) -> DatabaseOptions {
-        DatabaseOptions {
-            no_sync: self.no_fsync,
+    /// Where the files of the member are, and how they are written.
+    pub fn directory(&self) -> DataDir {
+        DataDir {
+            path: self.data_dir.clone(),
+            wal_dir: self.wal_dir.clone(),
+            no_fsync: self.no_fsync,
             cache_bytes: self.budget().bytes(Share::PageCache),
+            metrics: Arc::clone(&self.metrics),
         }
     }
 
-    /// `<data-dir>/member`.
+    /// See [`DataDir::database_options`].
+    pub fn database_options(&self) -> DatabaseOptions {
+        self.directory().database_options()
+    }
+
+    /// See [`DataDir::member_dir`].
     pub fn member_dir(&self) -> PathBuf {
-        self.data_dir.join("member")
+        self.directory().member_dir()
     }
 
-    /// Directory of the `.snap` files and the database.
+    /// See [`DataDir::snap_dir`].
     pub fn snap_dir(&self) -> PathBuf {
-        self.member_dir().join("snap")
+        self.directory().snap_dir()
     }
 
-    /// Directory of the write-ahead log.
+    /// See [`DataDir::wal_dir`].
     pub fn wal_dir(&self) -> PathBuf {
-        self.wal_dir
-            .clone()
-            .unwrap_or_else(|| self.member_dir().join("wal"))
+        self.directory().wal_dir()
     }
 
-    /// The database file.
+    /// See [`DataDir::database`].
     pub fn database(&self) -> PathBuf {
-        self.files().database
+        self.directory().database()
     }
 
-    /// The database file and the files that belong to it.
+    /// See [`DataDir::files`].
     pub fn files(&self) -> DatabaseFiles {
-        DatabaseFiles::of(&self.data_dir)
-    }
-
-    /// What a member with `--join` adds to its statement.
-    pub fn joiner(&self, identity: Option<Identity>) -> Option<Box<Joiner>> {
-        let (size, state) = (self.join.as_ref()?.size, self.presence.join.lock());
-        Some(Box::new(Joiner {
-            name: self.name.clone(),
-            peer_urls: self.peer_urls.clone(),
-            size,
-            max_learners: self.max_learners,
-            is_witness: self.is_witness,
-            sees: state.sees.clone(),
-            identity,
-            is_replaced: state.is_replaced(),
-            plan: state.plan.clone(),
-            orders: state.record.orders.clone(),
-        }))
-    }
-
-    /// Begins a round of questions for `--join`.
-    pub(crate) fn search(&self, identity: Option<Identity>) -> Search {
-        let mut search = Search::new(
-            &self.joiner(identity).unwrap_or_default(),
-            self.presence.take_callers(),
-        );
-        search.add(
-            self.presence
-                .join
-                .lock()
-                .other_caller
-                .clone()
-                .filter(|_| identity.is_none()),
-            Scope::Listing,
-        );
-        search
-    }
-
-    /// With `--join`: the number of voters that are admitted, as far as this member knows.
-    pub fn cluster_size(&self) -> Option<usize> {
-        let (flag, state) = (self.join.as_ref()?.size, self.presence.join.lock());
-        Some(
-            state
-                .record
-                .orders
-                .size
-                .map(|it| it.voters)
-                .or(state.size)
-                .unwrap_or(flag),
-        )
-    }
-
-    /// Longest pause between two rounds of questions for `--join`.
-    pub(crate) fn join_pause_max(&self) -> Duration {
-        self.election_timeout().min(Duration::from_secs(1))
+        self.directory().files()
     }
 
     /// The election timeout.
@@ -382,7 +320,6 @@ pub(crate) mod tests {
             warn_apply: Duration::from_secs(1),
             token_ttl: Duration::from_secs(300),
             dialer: Default::default(),
-            presence: Default::default(),
             metrics: Default::default(),
             maintenance: MaintenanceConfig::default(),
         }

@@ -4,34 +4,26 @@
 //!
 //! | folder | owns |
 //! |---|---|
-//! | [`lifecycle`] | the start, repairs and rejoins: their facts, and the execution of their steps |
 //! | [`background`] | what a member does without a request |
 //! | [`handle`] | [`Node`], with one file for each thing that a caller asks |
 //! | [`threads`] | which thread runs which stage, and the execution of the effects |
 //! | [`recovery`] | the way from the files of a data directory to stages that can run |
 //! | [`stage`] | the four stages: raft, log, apply and commit |
 //! | [`pacing`] | every decision to make work wait |
-//! | [`database`] | the database file, its defragmentation, and its copies for other members |
 //! | [`state`] | what the stages publish, and what callers wait for |
 //! | [`channel`] | the hand-over between threads |
 
 pub mod background;
 pub mod channel;
 pub mod config;
-pub mod database;
 mod error;
-pub mod files;
 pub mod handle;
-pub mod join_state;
-pub mod lifecycle;
 pub mod memory;
 pub mod pacing;
-pub mod presence;
 pub mod recovery;
 pub mod stage;
 pub mod state;
 pub mod threads;
-pub mod witness;
 
 pub use channel::failpoint::failpoint_in_call;
 pub use config::{Config, MaintenanceConfig};

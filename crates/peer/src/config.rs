@@ -112,8 +112,8 @@ pub trait Handler: Send + Sync + 'static {
     fn report_stopped(&self, _id: MemberId) {}
     /// Reports that a snapshot transfer to the member has ended, and whether it succeeded.
     fn report_snapshot(&self, id: MemberId, ok: bool);
-    /// Called when a peer reports that this member was removed from the cluster. The server must stop.
-    fn removed_by_cluster(&self);
+    /// Called when a peer reports that this member was removed from the cluster.
+    fn removed_by_cluster(&self, by: MemberId);
     /// Reports how long saving a received database took, and how much of that the sync took.
     fn saved_database(&self, _took: Duration, _synced: Duration) {}
     /// Whether a received database is saved. Otherwise only its message is passed on.

@@ -67,7 +67,7 @@ pub(crate) fn check_answer(
                 url = %url,
                 "a member says that this one was removed from the cluster"
             );
-            peer.core.handler.removed_by_cluster();
+            peer.core.handler.removed_by_cluster(peer.id);
             Err(PostError::Removed)
         }
         StatusCode::PRECONDITION_FAILED => {

@@ -257,7 +257,7 @@ async fn dial_url(
                 url = %url,
                 "a member says that this one was removed from the cluster"
             );
-            core.handler.removed_by_cluster();
+            core.handler.removed_by_cluster(peer.id);
             failed("the member has been permanently removed from the cluster".to_owned())
         }
         StatusCode::NOT_FOUND => failed(format!(

@@ -9,10 +9,10 @@ use ferrite_bolt::{
     Bucket, BucketUsage, Db, Element, MetaView, PageContent, PageView, Pages, ReadTx,
 };
 use ferrite_cli::{console, go_text};
+use ferrite_salvage::file;
 use sha2::{Digest, Sha256};
 
 use crate::error::{ERROR, Error, Failure};
-use crate::file;
 
 /// Size at which buffered output is written, in bytes.
 const PIECE_BYTES: usize = 64 << 10;

@@ -210,6 +210,14 @@ static COMMANDS: &[Command<Run>] = &[
         "Replaces the members of a running cluster one by one, etcd by Ferrite and back (only in Ferrite)",
     ),
     command(
+        "trust",
+        offline::trust,
+        "Tells a waiting member with --join which cluster to believe; for another one than its own, it gives its data up (only in Ferrite)",
+    )
+    .usage("--data-dir {dir} <peer URL>")
+    .flags(&[text("data-dir", "required: the data directory of the running member")])
+    .examples(&[("A member whose peers were replaced", "etcdutl trust --data-dir /var/lib/etcd https://10.0.0.7:2380")]),
+    command(
         "verify",
         offline::verify,
         "Looks for damage in a stopped member's database and log, or in a snapshot",

@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use ferrite_bolt::{Bucket, BucketMut, Db, Error as BoltError, Options, ReadTx};
 use ferrite_cli::go_text;
 use ferrite_cli::progress::{Progress, Unit};
-use ferrite_node::database::defrag::read_batch;
+use ferrite_datadir::defrag::read_batch;
+use ferrite_salvage::file;
+use ferrite_salvage::log::{self, Field};
 
 use crate::error::Error;
-use crate::file;
-use crate::log::{self, Field};
 
 /// Maximum number of keys per commit.
 const KEYS_MAX: usize = 10_000;

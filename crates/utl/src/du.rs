@@ -14,11 +14,12 @@ use ferrite_mvcc::schema::Bucket;
 use ferrite_proto::etcdserverpb::ResponseHeader;
 use ferrite_proto::ferritepb::UsageResponse;
 use ferrite_proto::usage::{Size, UsageTally};
+use ferrite_salvage::{file, verify};
 use prost::Message as _;
 
+use crate::defrag;
 use crate::error::{BAD_ARGS, Error, Failure};
 use crate::printer::OutputFormat;
-use crate::{defrag, file, status};
 
 /// Prints the usage of a database file, or of the one in a data directory.
 ///
@@ -74,7 +75,7 @@ fn count(path: &Path, mut tally: UsageTally, timeout: Duration) -> Result<UsageR
     let mut sizes = BTreeMap::<Box<[u8]>, Size>::new();
     let mut revision = 0;
     let visit = |key: &[u8], value: &[u8]| -> Result<(), Error> {
-        let (at, pair) = status::revision(key, value).map_err(|why| status::bad_revision(&why))?;
+        let (at, pair) = verify::revision(key, value).map_err(|why| verify::bad_revision(&why))?;
         revision = at.revision.main;
         progress.add(1);
         if pair.key.starts_with(tally.prefix()) {

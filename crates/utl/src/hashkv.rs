@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use ferrite_backup::database;
 use ferrite_mvcc::HashKv;
+use ferrite_salvage::file;
 
 use crate::error::Failure;
-use crate::file;
 
 /// Hashes the revisions up to `revision` (0: the latest).
 ///

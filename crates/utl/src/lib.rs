@@ -11,28 +11,27 @@ mod completion;
 mod defrag;
 mod du;
 mod error;
-mod file;
 mod flags;
 mod hashkv;
 mod help;
 mod kubernetes;
-mod log;
 mod migrate;
 mod offline;
 mod printer;
 mod recover;
 mod restore;
-mod salvage;
 mod status;
 mod takeover;
+mod trust;
 mod verify;
 
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
+use ferrite_cli::console;
+
 use commands::ETCDUTL;
 use error::Failure;
-use ferrite_cli::console;
 
 /// Runs the program with the arguments of this process.
 pub fn main() -> ExitCode {

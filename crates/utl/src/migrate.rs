@@ -9,13 +9,13 @@ use ferrite_membership::Version;
 use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::raftpb::{Entry, EntryType};
+use ferrite_salvage::file;
+use ferrite_salvage::log::{self, Field};
 use ferrite_wal::Wal;
 use prost::Message;
 
 use crate::defrag::database_of;
 use crate::error::{BAD_ARGS, Error, Failure};
-use crate::file;
-use crate::log::{self, Field};
 
 /// The oldest supported schema version.
 const OLDEST: Version = Version::new(3, 5, 0);

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use ferrite_cli::go_text;
 use ferrite_cli::program::Invocation;
+use ferrite_salvage::{file, restore};
 
 use crate::error::{BAD_ARGS, Failure};
 use crate::printer::{self, OutputFormat};
-use crate::{bbolt, defrag, du, file, hashkv, migrate, recover, restore, status, verify};
+use crate::{bbolt, defrag, du, hashkv, migrate, recover, status, verify};
 
 /// `defrag`.
 pub fn defrag(call: &Invocation) -> Result<(), Failure> {
@@ -38,6 +39,17 @@ pub fn verify(call: &Invocation) -> Result<(), Failure> {
         accepts_damage: call.values.bool("accept-damage"),
     };
     verification.run(timeout(call))
+}
+
+/// `trust`.
+pub fn trust(call: &Invocation) -> Result<(), Failure> {
+    let (Some(data_dir), [url]) = (call.values.path("data-dir"), &call.words[..]) else {
+        return Err(Failure::new(
+            BAD_ARGS,
+            "trust needs --data-dir and one peer URL",
+        ));
+    };
+    crate::trust::run(&data_dir, &String::from_utf8_lossy(url), timeout(call))
 }
 
 /// `migrate`.
@@ -75,7 +87,7 @@ pub fn snapshot_restore(call: &Invocation) -> Result<(), Failure> {
     }
     let restore = restore::Restore {
         skip_hash_check: values.bool("skip-hash-check"),
-        ..restore::Restore::of(values, snapshot)
+        ..crate::restore::restore_of(values, snapshot)
     };
     Ok(restore.run()?)
 }

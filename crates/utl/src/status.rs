@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use ferrite_bolt::ReadTx;
 use ferrite_membership::Version;
-use ferrite_mvcc::schema::{self, Bucket, BucketKey};
-use ferrite_proto::mvccpb::KeyValue;
-use prost::Message;
+use ferrite_mvcc::schema::{self, Bucket};
+use ferrite_salvage::file;
+use ferrite_salvage::verify::{bad_revision, revision};
 
 use crate::error::Error;
-use crate::file;
 
 /// The content of a snapshot file.
 #[derive(Debug, PartialEq, Eq)]
@@ -78,29 +77,6 @@ pub fn status(path: &Path, timeout: Duration) -> Result<Status, Error> {
     }
     status.total_keys = living.len();
     Ok(status)
-}
-
-/// Decodes an entry of the key bucket.
-///
-/// # Errors
-/// A description of the invalid part.
-pub fn revision(key: &[u8], value: &[u8]) -> Result<(BucketKey, KeyValue), String> {
-    let at =
-        BucketKey::decode(key).map_err(|error| format!("cannot parse revision key: {error}"))?;
-    let kv = KeyValue::decode(value).map_err(|error| {
-        format!(
-            "cannot unmarshal value of revision {}: {error}",
-            at.revision.main
-        )
-    })?;
-    Ok((at, kv))
-}
-
-/// Creates the error for an entry that cannot be decoded.
-pub fn bad_revision(reason: &str) -> Error {
-    Error::Content(format!(
-        "error during bucket key iteration, name: \"key\" err: {reason}"
-    ))
 }
 
 fn storage_version(tx: &ReadTx, path: &Path) -> Result<String, Error> {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
-use ferrite_membership::{Cluster, DowngradeInfo, Member, Version};
+use ferrite_membership::{Cluster, ClusterId, DowngradeInfo, Member, Version};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use prost::Message as _;
 use serde::de::Error as _;
@@ -83,7 +83,7 @@ impl Record {
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Cluster")]
 struct Membership {
-    id: u64,
+    id: ClusterId,
     members: BTreeMap<MemberId, Member>,
     removed: BTreeSet<MemberId>,
     successors: BTreeMap<MemberId, Member>,

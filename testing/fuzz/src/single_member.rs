@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ferrite_node::database::disk::Disk;
+use ferrite_datadir::disk::Disk;
 use ferrite_node::recovery::assemble::{Stages, assemble};
 use ferrite_node::recovery::recover::recover_on;
 use ferrite_node::stage::{apply, commit, log, raft};
@@ -83,7 +83,6 @@ pub fn config() -> Config {
         token_ttl: Duration::from_secs(300),
         warn_apply: Duration::from_secs(100),
         dialer: Default::default(),
-        presence: Default::default(),
         maintenance: MaintenanceConfig::default(),
         metrics: Default::default(),
     }

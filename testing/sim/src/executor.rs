@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use ferrite_datadir::fault_marker::Marker;
 use ferrite_mvcc::schema;
 use ferrite_node::Event as NodeEvent;
-use ferrite_node::database::fault_marker::Marker;
 use ferrite_node::stage::pacer::Work;
 use ferrite_node::stage::raft::{ApplyJob, Input, PersistJob, Persisted};
 use ferrite_node::stage::{apply, commit, log, raft};
@@ -240,7 +240,7 @@ impl World {
         if !member.went_back && !member.flipped_in_log {
             return self.fail(format!("{}: {fault}", name(member_index)));
         }
-        let marker = Marker::of(&member.faulty_disk, &member.config);
+        let marker = Marker::of(&member.faulty_disk, &member.config.directory());
         let reason = fault.to_string();
         self.push_log(member_index, log::Input::Fault { marker, reason });
     }
@@ -469,7 +469,7 @@ impl World {
             self.crash(member_index);
             // If the disk fails while the marker is written, the member starts again and finds the proof again.
             let member = &mut self.members[member_index];
-            let marker = Marker::of(&member.faulty_disk, &member.config);
+            let marker = Marker::of(&member.faulty_disk, &member.config.directory());
             member.faulted = member.disk.content(marker.path()).is_some();
             return;
         }

@@ -19,6 +19,7 @@ mod faults;
 mod final_check;
 mod firewall;
 mod history;
+mod host;
 pub mod injected_bug;
 mod lease_history;
 mod leases;

@@ -1,7 +1,7 @@
 //! Runs the production code that replaces damaged log segments, and checks the log that it leaves.
 
-use ferrite_node::lifecycle::log_scrub::{self, Replacement, STEP_INTERVAL};
 use ferrite_proto::LogIndex;
+use ferrite_supervisor::log_scrub::{self, Replacement, STEP_INTERVAL};
 use ferrite_wal::{Error, Wal};
 
 use crate::member::name;

@@ -5,9 +5,9 @@
 
 use std::sync::mpsc;
 
+use ferrite_datadir::engine::DatabaseView;
+use ferrite_datadir::metadata::DatabaseMetadata;
 use ferrite_mvcc::{Backend, NoLeases, RestoreOptions, Store};
-use ferrite_node::database::engine::DatabaseView;
-use ferrite_node::database::metadata::DatabaseMetadata;
 use ferrite_node::stage::{apply, commit};
 use ferrite_proto::LogIndex;
 

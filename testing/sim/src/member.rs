@@ -6,12 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use ferrite_datadir::disk::Disk;
+use ferrite_datadir::incoming::Incoming;
 use ferrite_lifecycle::repair::Handover;
-use ferrite_node::Status;
-use ferrite_node::database::disk::Disk;
-use ferrite_node::database::incoming::Incoming;
 use ferrite_node::handle::history_filter::HistoryFilter;
-use ferrite_node::lifecycle::repair::Repairer;
+use ferrite_node::handle::sender_check::Gatekeeper as _;
 use ferrite_node::recovery::assemble::{Stages, assemble};
 use ferrite_node::recovery::recover::{Recovered, recover_on};
 use ferrite_node::stage::{apply, commit, log, raft};
@@ -20,12 +19,14 @@ use ferrite_node::state::leases::LeaseManager;
 use ferrite_node::state::tokens::Tokens;
 use ferrite_node::state::wait::AppliedIndex;
 use ferrite_node::state::watch_hub::WatchHub;
-use ferrite_node::{Config, MaintenanceConfig, RemoteCluster, StartError};
+use ferrite_node::{Config, MaintenanceConfig, RemoteCluster, StartError, Status};
 use ferrite_peer::SnapshotCheck as _;
 use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use ferrite_proto::raftpb::Message;
 use ferrite_proto::{LogIndex, MemberId, Term};
+use ferrite_supervisor::Supervisor;
+use ferrite_supervisor::repair::Repairer;
 use ferrite_wal::fs::Fs;
 use ferrite_wal::memfs::{MemFs, VolumeCopy};
 use ferrite_watch::Limits as WatchLimits;
@@ -98,6 +99,12 @@ pub struct Member {
     pub is_rejoining: bool,
     /// Its process is in a start, and answers other members.
     pub is_starting: bool,
+    /// The number of processes that have begun.
+    starts: i64,
+    /// It runs in a copy of the cluster.
+    pub is_drill: bool,
+    /// The lifecycle of the last one.
+    pub supervisor: Supervisor,
     /// The bit is in the log. A start that does not need the segment does not find it, but a later one may: a power cut can take
     /// away the newest snapshot.
     pub flipped_in_log: bool,
@@ -165,8 +172,8 @@ pub struct Running {
     pub repair: Repair,
     /// Its history.
     pub history: HistoryFilter,
-    /// The commit index at the last round for rejoins.
-    pub rejoin_goal: std::cell::Cell<LogIndex>,
+    /// The membership that its supervisor has last observed.
+    pub observed: std::cell::RefCell<Arc<ferrite_membership::Cluster>>,
     /// Inputs of the raft stage.
     pub raft_in: Vec<raft::Input<u64>>,
     /// Inputs of the log stage.
@@ -294,6 +301,9 @@ impl Member {
         let fs = Arc::new(LyingFs::new(disk.clone(), mutation));
         Ok(Member {
             id,
+            supervisor: Supervisor::new(&config, 0),
+            starts: 0,
+            is_drill: false,
             config,
             faulty_disk: Disk::with_fs(fs, plan.segment_bytes).with_cache_bytes(plan.cache_bytes),
             disk,
@@ -342,7 +352,10 @@ impl Member {
     pub(crate) fn begin_start(&mut self) {
         // With `--join`, a process remembers its plan and its request between attempts.
         if !std::mem::replace(&mut self.is_starting, true) || self.config.join.is_none() {
-            self.config.presence = Arc::default();
+            self.starts += 1;
+            let random =
+                ferrite_membership::member_id(&self.config.peer_urls, "", Some(self.starts));
+            self.supervisor = Supervisor::new(&self.config, random.0);
         }
     }
 
@@ -374,13 +387,14 @@ impl Member {
         stages
             .apply
             .limit_buffers(plan.batch_bytes, plan.batch_bytes.saturating_mul(2));
+        stages.raft.set_held(self.supervisor.gate().is_held());
         let publisher = stages.apply.publisher().clone();
         self.running = Some(Running {
             durable_max: stages.log.durable_index(),
             stages,
             repair: Default::default(),
             history,
-            rejoin_goal: LogIndex::MAX.into(),
+            observed: Default::default(),
             raft_in: Vec::new(),
             log_in: VecDeque::new(),
             apply_in: VecDeque::new(),
@@ -464,7 +478,7 @@ impl Member {
         let refused = |reason| std::io::Error::new(std::io::ErrorKind::InvalidData, reason);
         let mut check = Box::new(Incoming::new(
             &self.faulty_disk,
-            &self.config,
+            &self.config.directory(),
             self.id,
             message,
         ));
@@ -514,7 +528,6 @@ pub fn config(member_index: usize, initial_cluster: String, plan: &Plan) -> Conf
         token_ttl: Duration::from_micros(plan.token_ttl_us),
         warn_apply: Duration::from_millis(100),
         dialer: Default::default(),
-        presence: Default::default(),
         maintenance: MaintenanceConfig {
             lease_checkpoint_interval: plan.checkpoints.then_some(Duration::from_secs(1)),
             lease_checkpoint_persist: plan.checkpoints,

@@ -3,8 +3,8 @@
 use std::io::{ErrorKind, Read as _};
 use std::sync::Arc;
 
-use ferrite_node::database::engine::DatabaseView;
-use ferrite_node::database::snapshot::{prepare, source};
+use ferrite_datadir::engine::DatabaseView;
+use ferrite_datadir::snapshot::{prepare, source};
 use ferrite_node::stage::raft::Input;
 use ferrite_proto::raftpb::{Message, MessageType};
 

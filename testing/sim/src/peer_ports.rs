@@ -6,20 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_lifecycle::answer::{Answer, Answers, Request};
-use ferrite_lifecycle::history::Verdict;
-use ferrite_lifecycle::join::departure;
-use ferrite_lifecycle::join::search::{Scope, Search};
-use ferrite_lifecycle::rejoin::{Link, Refusal, Step, is_under_way};
+use ferrite_lifecycle::history::{Introduction, Verdict};
+use ferrite_lifecycle::join::search::{Found, Search};
+use ferrite_lifecycle::observation::Observation;
+use ferrite_lifecycle::rejoin::{Link, Refusal};
 use ferrite_lifecycle::succession::real_urls;
-use ferrite_membership::Cluster;
-use ferrite_node::lifecycle::join::round::{self, Round};
-use ferrite_node::lifecycle::observation::Observation;
-use ferrite_node::lifecycle::questions::Denial;
-use ferrite_node::lifecycle::start::Members;
+use ferrite_membership::{Cluster, ClusterId};
+use ferrite_node::handle::sender_check::Gatekeeper as _;
 use ferrite_node::stage::raft::Input;
 use ferrite_proto::etcdserverpb::AlarmType;
-use ferrite_proto::{LogIndex, MemberId};
+use ferrite_supervisor::questions::Denial;
+use ferrite_supervisor::start::Members;
 
+use crate::host::{Network, SimulatedHost, at_once};
 use crate::member::{Member, Running, TICK_US, peer_url};
 
 impl Running {
@@ -48,27 +47,35 @@ impl Running {
 }
 
 impl Member {
-    /// Whether the transports of two members exchange messages. One that does not know the other answers where it is called from.
-    pub(crate) fn is_routed_with(&self, other: &Member) -> bool {
-        let leads_to = |from: &Member, to: &Member| {
-            let listed = from
-                .running
-                .as_ref()
-                .and_then(|it| it.cluster().member(to.id));
-            listed.is_none_or(|it| {
-                *from
-                    .config
-                    .presence
-                    .join
-                    .lock()
-                    .routes
-                    .get(&to.id)
-                    .unwrap_or(&real_urls(it))
-                    == to.config.peer_urls
-            })
+    /// Whether the gate of this member admits the requests of another one.
+    pub(crate) fn admits(&self, other: &Member) -> bool {
+        let (Some(own), Some(its)) = (&self.running, &other.running) else {
+            return false;
         };
-        self.config.join.is_none()
-            || (other.running.is_some() && leads_to(self, other) && leads_to(other, self))
+        let sender = Introduction {
+            joins: other.config.join.is_some(),
+            ..its.history.introduction(its.cluster(), false, self.id)
+        };
+        self.supervisor
+            .gate()
+            .admits(own.cluster(), other.id, sender, &other.config.peer_urls)
+    }
+
+    /// Whether the transport of this member connects to another one.
+    pub(crate) fn dials(&self, other: &Member) -> bool {
+        let own = self.running.as_ref().map(Running::cluster);
+        own.is_some_and(|it| {
+            let route = |id: &_| self.supervisor.gate().urls_of(it, *id);
+            it.members
+                .keys()
+                .filter_map(route)
+                .any(|urls| urls == other.config.peer_urls)
+        })
+    }
+
+    /// Whether the transports of two members exchange messages.
+    pub(crate) fn is_routed_with(&self, other: &Member) -> bool {
+        self.admits(other) && other.admits(self)
     }
 }
 
@@ -107,7 +114,14 @@ impl<'a> PeerPorts<'a> {
             .find(|to| self.members[*to].config.peer_urls == [url] && (self.reaches)(from, *to))
     }
 
-    pub(crate) fn observe(&self, at: usize) -> Option<Observation> {
+    /// The running member `at`, as its supervisor sees it.
+    pub(crate) fn host(&self, at: usize) -> SimulatedHost<'_> {
+        SimulatedHost::new(self, &self.members[at], at)
+    }
+}
+
+impl Network for PeerPorts<'_> {
+    fn observe(&self, at: usize) -> Option<Observation> {
         let running = self.members[at].running.as_ref()?;
         let (applier, seen) = (
             running.stages.apply.applier(),
@@ -123,14 +137,20 @@ impl<'a> PeerPorts<'a> {
                     && running.cluster().member(other.id).is_some())
         };
         let linked = self.members.iter().enumerate().filter(is_linked);
+        let mut observed = running.observed.borrow_mut();
+        if **observed != *applier.cluster() {
+            *observed = Arc::new(applier.cluster().clone());
+        }
         Some(Observation {
-            own: Arc::clone(running.history.own()),
-            applied: applier.progress(),
-            cluster: Arc::new(applier.cluster().clone()),
+            identity: running.history.own().identity(),
+            is_untouched: running.history.own().is_untouched(),
+            applied: (applier.progress().term, applier.progress().index),
+            cluster: Arc::clone(&observed),
             leader: seen.leader,
             term: seen.term,
-            last_index: seen.last_index,
-            last_term: seen.last_term,
+            committed: seen.committed,
+            log_end: (seen.last_term, seen.last_index),
+            received: 0,
             matched: (running.stages.raft.core().progress())
                 .map(|(id, it)| (id, it.matched))
                 .collect(),
@@ -144,10 +164,11 @@ impl<'a> PeerPorts<'a> {
             let at = self.find(from, url)?;
             let member = &self.members[at];
             match self.observe(at) {
-                Some(seen) => Some(Answer::Running(Box::new(seen.statement(&member.config)))),
+                Some(seen) => Some(Answer::Running(Box::new(
+                    member.supervisor.statement(&seen),
+                ))),
                 None => member
-                    .config
-                    .presence
+                    .supervisor
                     .starting()
                     .filter(|_| member.is_starting)
                     .map(Answer::Starting),
@@ -159,95 +180,29 @@ impl<'a> PeerPorts<'a> {
             .collect()
     }
 
-    /// Has the member `at` take one step. Returns whether none is left.
-    fn step(&self, at: usize, request: Option<&Request>, goal: LogIndex) -> Result<bool, Refusal> {
-        let seen = self.observe(at).ok_or(Refusal::NotLeader)?;
-        let step = seen.decide(
-            &self.ask_from(at, &seen.urls_to_ask(request)),
-            request,
-            goal,
-        )?;
-        Ok(self.execute(at, &seen, &step))
-    }
-
-    /// Returns whether no step is left.
-    fn execute(&self, at: usize, seen: &Observation, step: &Step) -> bool {
-        if let (Step::Propose(change), Some(running)) = (step, &self.members[at].running) {
-            self.proposals
-                .borrow_mut()
-                .push((at, seen.proposal(running.ids.next(), change)));
-        }
-        *step == Step::Done
-    }
-
-    fn goal(&self, at: usize) -> LogIndex {
-        self.members[at]
-            .running
-            .as_ref()
-            .map_or(LogIndex::ZERO, |it| it.rejoin_goal.get())
-    }
-
-    /// One round of a member with `--join`. Returns whether it has learned of its removal.
-    pub(crate) fn run_round(&self) -> bool {
-        let (member, Some(seen)) = (&self.members[self.from], self.observe(self.from)) else {
-            return false;
+    /// `--join` is a name with the addresses of all machines. Newcomers do not find a drill, so that they stay spares.
+    fn search_from(&self, from: usize, mut search: Search) -> Found {
+        let own = &self.members[from];
+        let is_named = |it: &&Member| {
+            own.config.join.is_some() && (own.running.is_some() || it.is_drill == own.is_drill)
         };
-        // This clock runs fast, so that members are taken for dead which are not.
-        let has_work = round::begin(
-            &member.config,
-            &seen,
-            Duration::from_micros(self.tick * TICK_US * 5),
-        );
-        if !has_work && !self.tick.is_multiple_of(4) {
-            return false;
-        }
-        let answers = self.search(round::search(&member.config, &seen));
-        let round = Round::new(&member.config, seen, answers, self.goal(self.from));
-        round.remember();
-        let _waits = round.store(&member.faulty_disk);
-        let _waits = round
-            .advance()
-            .map(|step| self.execute(self.from, &round.seen, &step));
-        round.is_removed()
-    }
-
-    fn ask_connected(&self, at: usize, request: Option<&Request>) -> Result<Round, Refusal> {
-        let (config, seen) = (
-            &self.members[at].config,
-            self.observe(at).ok_or(Refusal::NotLeader)?,
-        );
-        let answers = self.ask_from(at, &round::urls_to_ask(config, &seen, request));
-        Ok(Round::new(config, seen, answers, self.goal(at)))
-    }
-
-    /// Has a leader take one step for a member that leaves.
-    pub(crate) fn leave(&self, id: MemberId) {
-        let Ok(round) = self.ask_connected(self.from, None) else {
-            return;
-        };
-        match round.leave(id) {
-            Ok(departure::Step::Propose(change)) => {
-                self.execute(self.from, &round.seen, &Step::Propose(change));
+        let named = self.members.iter().filter(is_named);
+        search.add_seeds(named.flat_map(|it| it.config.peer_urls.clone()).collect());
+        while let Some((url, _)) = search.next_question() {
+            for (url, answer) in self.ask_from(from, &[url]) {
+                search.record(url, answer);
             }
-            Ok(departure::Step::HandOver(to)) => self
-                .proposals
-                .borrow_mut()
-                .push((self.from, Input::TransferLeader(to))),
-            Ok(departure::Step::Done) | Err(_) => {}
         }
+        search.finish()
     }
 
-    /// One round for the rejoins that the membership records.
-    pub(crate) fn advance(&self) {
-        let Some(running) = &self.members[self.from].running else {
-            return;
-        };
-        let goal = running
-            .rejoin_goal
-            .replace(running.stages.raft.leadership().committed);
-        if is_under_way(running.cluster()) {
-            let _waits = self.step(self.from, None, goal);
-        }
+    fn push(&self, at: usize, input: Input<u64>) {
+        self.proposals.borrow_mut().push((at, input));
+    }
+
+    /// This clock runs fast, so that members are taken for dead which are not.
+    fn clock(&self) -> Duration {
+        Duration::from_micros(self.tick * TICK_US * 5)
     }
 }
 
@@ -264,29 +219,16 @@ impl Members for PeerPorts<'_> {
             .collect()
     }
 
-    /// `--join` is a name with the addresses of all machines.
-    fn search(&self, mut search: Search) -> Answers {
-        search.add(
-            self.members
-                .iter()
-                .flat_map(|it| it.config.peer_urls.clone()),
-            Scope::Any,
-        );
-        while let Some((url, _)) = search.next_question() {
-            self.ask(&[url])
-                .into_iter()
-                .for_each(|(url, answer)| search.record(url, answer));
-        }
-        search.finish()
+    fn search(&self, search: Search) -> Found {
+        self.search_from(self.from, search)
     }
 
-    fn order_to_bootstrap(&self) -> Option<u64> {
-        self.members[self.from]
-            .config
-            .join
-            .as_ref()?
-            .auto_init
-            .then_some(self.tick << 8 | self.from as u64)
+    fn random(&self) -> Option<u64> {
+        Some(self.tick << 8 | self.from as u64)
+    }
+
+    fn now(&self) -> Duration {
+        self.clock()
     }
 
     fn callers(&self) -> Vec<String> {
@@ -302,18 +244,22 @@ impl Members for PeerPorts<'_> {
             .collect()
     }
 
-    fn request_id(&self, url: &str, _cluster_id: u64, request: &Request) -> Result<(), Denial> {
+    fn request_id(
+        &self,
+        url: &str,
+        _cluster_id: ClusterId,
+        request: &Request,
+    ) -> Result<(), Denial> {
         let at = self.find(self.from, url).ok_or(Refusal::NotLeader)?;
-        let is_done = match request.joins {
-            true => {
-                let round = self.ask_connected(at, Some(request))?;
-                self.execute(at, &round.seen, &round.answer_request(request)?)
-            }
-            false => self.step(at, Some(request), self.goal(at))?,
-        };
-        is_done
-            .then_some(())
-            .ok_or_else(|| Denial::temporary("the request has timed out"))
+        self.members[at]
+            .running
+            .as_ref()
+            .ok_or(Refusal::NotLeader)?;
+        at_once(
+            self.members[at]
+                .supervisor
+                .give_id(&self.host(at), request.clone()),
+        )
     }
 
     fn is_compatible(&self, _cluster: &Cluster) -> bool {

@@ -9,16 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ferrite_datadir::damage::Scrub;
+use ferrite_datadir::snapshot::{prepare, source};
 use ferrite_mvcc::FileView as _;
 use ferrite_mvcc::schema::Bucket;
-use ferrite_node::database::damage::Scrub;
-use ferrite_node::database::snapshot::{prepare, source};
-use ferrite_node::lifecycle::repair::{Donors, Repairer, Running, Surroundings};
 use ferrite_node::stage::apply::{Input, Order};
 use ferrite_peer::{BoxError, RevisionsRequest, SnapshotOffer, SnapshotRequest};
 use ferrite_proto::Term;
 use ferrite_proto::etcdserverpb::AlarmType;
 use ferrite_proto::raftpb::Message;
+use ferrite_supervisor::repair::{Donors, Repairer, Running, Surroundings};
 
 use crate::member::{Member, name, peer_url};
 use crate::prng::Prng;
@@ -213,6 +213,7 @@ impl World {
         repairer.step(
             state,
             &Surroundings {
+                supervisor: &member.supervisor,
                 disk: &member.faulty_disk,
                 config: &member.config,
                 donors: &network,
@@ -266,7 +267,7 @@ impl World {
     }
 
     fn waits_for(&self, member_index: usize, text: &str) -> bool {
-        let waits = self.members[member_index].config.presence.waits();
+        let waits = self.members[member_index].supervisor.view().waits;
         waits.iter().any(|wait| wait.reason.contains(text))
     }
 

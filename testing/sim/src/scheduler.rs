@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use ferrite_membership::{Cluster, parse_initial_cluster};
+use ferrite_membership::{Cluster, ClusterId, parse_initial_cluster};
 use ferrite_node::stage::raft::Input;
 use ferrite_proto::{LogIndex, MemberId};
 
@@ -41,7 +41,7 @@ impl World {
             calendar: BTreeMap::new(),
             scheduled: 0,
             members: Vec::new(),
-            cluster_id: 0,
+            cluster_id: ClusterId(0),
             cut: Default::default(),
             rejected: Default::default(),
             slow: [[1; MEMBERS_MAX]; MEMBERS_MAX],
@@ -490,7 +490,7 @@ impl World {
             self.model.members()
         );
         for (member_index, member) in self.members.iter().enumerate() {
-            for wait in member.config.presence.waits() {
+            for wait in member.supervisor.view().waits {
                 text.push_str(&format!(
                     "; {} waits: {}",
                     member::name(member_index),

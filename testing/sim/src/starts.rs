@@ -1,9 +1,9 @@
 //! Starts members with the production code, which may repair or rejoin them, and checks that it heals only what is damaged.
 
+use ferrite_lifecycle::Topic;
 use ferrite_node::StartError;
-use ferrite_node::lifecycle::start::{Attempt, Start};
-use ferrite_node::presence::Topic;
 use ferrite_node::recovery::recover::Recovered;
+use ferrite_supervisor::start::{Attempt, Start};
 
 use crate::member::{TICK_US, name};
 use crate::moments::Moment;
@@ -27,7 +27,7 @@ impl World {
         }
         let reaches = |from, to| self.reaches(from, to);
         let ports = PeerPorts::new(&self.members, member_index, &reaches);
-        ports.advance();
+        ports.host(member_index).run_round();
         for (at, proposal) in ports.into_proposals() {
             self.push_raft(at, proposal);
         }
@@ -59,7 +59,7 @@ impl World {
                 let member = &mut self.members[member_index];
                 member.disarm();
                 if let Attempt::Waits(wait) = attempt {
-                    member.config.presence.set_wait(Topic::Start, Some(wait));
+                    member.supervisor.set_wait(Topic::Start, Some(wait));
                 }
                 return self.start_after(member_index, RETRY_US);
             }
@@ -88,6 +88,7 @@ impl World {
         let ports = PeerPorts::new(&donors.world.members, member_index, &reaches);
         let member = &donors.world.members[member_index];
         let attempt = Start {
+            supervisor: &member.supervisor,
             disk: &member.faulty_disk,
             config: &member.config,
             members: &ports,
@@ -98,7 +99,7 @@ impl World {
             self.push_raft(at, proposal);
         }
         let member = &mut self.members[member_index];
-        let Some(stated) = member.config.presence.starting().filter(|_| member.run > 0) else {
+        let Some(stated) = member.supervisor.starting().filter(|_| member.run > 0) else {
             return attempt;
         };
         let has_lost_log = member.flipped_in_log || member.faulted || member.is_rejoining;

@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ferrite_datadir::witness_file;
 use ferrite_lifecycle::rejoin::Change;
-use ferrite_node::database::witness_file;
-use ferrite_node::lifecycle::start::{Attempt, Start};
 use ferrite_node::stage::raft::Input;
-use ferrite_node::witness::WitnessStage;
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId};
+use ferrite_supervisor::start::{Attempt, Start};
+use ferrite_supervisor::witness::WitnessStage;
 
 use crate::Report;
 use crate::member::{Member, TICK_US, name, publication};
@@ -334,11 +334,13 @@ impl Sites {
         if self.runs(at) {
             return Ok(());
         }
+        self.members[at].begin_start();
         let (member, members) = (
             &self.members[at],
             &PeerPorts::new(&self.members, at, &|_, _| false),
         );
         let attempt = Start {
+            supervisor: &member.supervisor,
             disk: &member.faulty_disk,
             config: &member.config,
             members,
@@ -477,7 +479,7 @@ impl Sites {
             let (write, responses) = witness.core.take_write();
             witness.core.note_written();
             if write.is_some_and(|it| {
-                witness_file::write(&member.faulty_disk, &member.config, &it).is_err()
+                witness_file::write(&member.faulty_disk, &member.config.directory(), &it).is_err()
             }) {
                 self.stats.count("witnesses that ended in a write");
                 return self.stop(WITNESS);

@@ -115,7 +115,7 @@ impl World {
 
     /// The operator cancels a downgrade for which a member waits.
     pub(crate) fn cancel_obstructing_downgrade(&mut self) {
-        let mut waits = (self.members.iter()).flat_map(|member| member.config.presence.waits());
+        let mut waits = (self.members.iter()).flat_map(|member| member.supervisor.view().waits);
         if waits.any(|wait| wait.reason.contains("downgrade"))
             && self.model.target_version(own()) != own()
             && let Some(member_index) = self.some_running()

@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use ferrite_node::database::engine::DatabaseView;
-use ferrite_node::lifecycle::log_scrub::Replacement;
+use ferrite_datadir::engine::DatabaseView;
+use ferrite_membership::ClusterId;
 use ferrite_node::state::leader_check::Claim;
 use ferrite_node::state::watch_hub::WatchStream;
 use ferrite_proto::etcdserverpb::RangeRequest;
 use ferrite_proto::raftpb::Message;
 use ferrite_proto::{LogIndex, MemberId, Term};
+use ferrite_supervisor::log_scrub::Replacement;
 
 use crate::aim::Aim;
 use crate::history::History;
@@ -22,6 +23,7 @@ use crate::model::Model;
 use crate::plan::{Plan, Stats};
 use crate::prng::Prng;
 use crate::safety::Safety;
+
 pub(crate) use crate::stage::Stage;
 
 /// Maximum number of members, including removed ones.
@@ -133,7 +135,7 @@ pub struct World {
     pub(crate) calendar: BTreeMap<(u64, u64), Event>,
     pub(crate) scheduled: u64,
     pub(crate) members: Vec<Member>,
-    pub(crate) cluster_id: u64,
+    pub(crate) cluster_id: ClusterId,
     /// `cut[from][to]`: messages on this link are lost.
     pub(crate) cut: [[bool; MEMBERS_MAX]; MEMBERS_MAX],
     /// `rejected[from][to]`: the member `from` cannot open connections to `to`.

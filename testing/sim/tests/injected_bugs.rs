@@ -26,7 +26,6 @@ const FIRST_SEEDS: &[(&str, u64)] = &[
     ("ids-by-the-clock-alone", 68),
     ("lead-before-own-vote", 1_243),
     ("lost-value-gets-checksum", 754),
-    ("mover-counts-at-once", 109),
     ("old-change-after-snapshot", 548),
     ("only-metadata-is-checked", 948),
     ("repair-forgets-entries", 1_222),

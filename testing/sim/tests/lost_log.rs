@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ferrite_datadir::fault_marker::Marker;
 use ferrite_fixtures as fixtures;
 use ferrite_membership::{Cluster, parse_initial_cluster};
 use ferrite_node::StartError;
-use ferrite_node::database::fault_marker::Marker;
 use ferrite_node::recovery::recover::recover_on;
 use ferrite_node::stage::raft::{Effects, Input, Proposal};
 use ferrite_node::stage::{apply, log};
@@ -88,7 +88,7 @@ impl Group {
         while !self.inputs[member_index].is_empty() {
             let inputs = std::mem::take(&mut self.inputs[member_index]);
             let (now, member) = (self.now, &mut self.members[member_index]);
-            let marker = Marker::of(&member.faulty_disk, &member.config);
+            let marker = Marker::of(&member.faulty_disk, &member.config.directory());
             let Some(running) = member.running.as_mut() else {
                 return;
             };

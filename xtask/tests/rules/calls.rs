@@ -85,7 +85,9 @@ test_rule!(
 
 fn the_node_has_no_map_of_random_order(files: &[File]) -> Vec<String> {
     uses(
-        lines(files, |path| is_source_of(path, &["node"])),
+        lines(files, |path| {
+            is_source_of(path, &["datadir", "supervisor", "node"])
+        }),
         &RANDOM_MAPS,
     )
 }
@@ -99,7 +101,7 @@ fn only_command_line_programs_print(files: &[File]) -> Vec<String> {
     let quiet = [
         PURE_CRATES,
         IO_CRATES,
-        &["node", "server", "client", "proxy"],
+        &["datadir", "supervisor", "node", "server", "client", "proxy"],
     ]
     .concat();
     uses(

@@ -28,7 +28,19 @@ pub const PURE_CRATES: &[&str] = &[
 pub const IO_CRATES: &[&str] = &["os", "net", "wal", "bolt", "peer", "http2", "tls", "token"];
 /// The programs and their libraries.
 const PROGRAM_CRATES: &[&str] = &[
-    "node", "server", "client", "cli", "console", "ctl", "utl", "proxy", "backup", "install",
+    "datadir",
+    "salvage",
+    "supervisor",
+    "node",
+    "server",
+    "client",
+    "cli",
+    "console",
+    "ctl",
+    "utl",
+    "proxy",
+    "backup",
+    "install",
 ];
 /// Tools and tests. Nothing that ships depends on them.
 const NEVER_SHIPPED: &[&str] = &[

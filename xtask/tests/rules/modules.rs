@@ -17,25 +17,19 @@ const SERVER: &[&str] = &[
     "config",
 ];
 
-/// The same for `crates/node/src`, in which the last six are files.
+/// The same for `crates/node/src`, in which the last three are files.
 const NODE: &[&str] = &[
-    "witness",
-    "lifecycle",
     "background",
     "handle",
     "threads",
     "recovery",
     "stage",
     "pacing",
-    "database",
     "state",
     "channel",
     "config",
     "memory",
-    "presence",
-    "join_state",
     "error",
-    "files",
 ];
 
 /// Returns the imports that point up in `order`. Only the files in `roots` have no place in it.

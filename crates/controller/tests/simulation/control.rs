@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ferrite_controller::{Controller, Facts, Pod, Record, Settings, Step};
 use ferrite_lifecycle::answer::{Answer, Joiner, Program, Request, Role, Running, Starting};
-use ferrite_membership::{Cluster, Member};
+use ferrite_membership::{Cluster, ClusterId, Member};
 use ferrite_proto::{MemberId, Term};
 
 use crate::world::{LAG_TICKS, World};
@@ -146,7 +146,7 @@ impl World {
             .collect();
         Answer::Running(Box::new(Running {
             cluster: Cluster {
-                id: data.cluster.id,
+                id: ClusterId(data.cluster.id),
                 members,
                 removed: data.cluster.left.clone(),
                 ..Cluster::default()

@@ -2,6 +2,7 @@
 
 use ferrite_controller::preparation::{self, Preparation, Volume};
 use ferrite_controller::{Controller, RecoveryOrder, Stage};
+use ferrite_membership::ClusterId;
 
 use crate::world::{Values, World};
 
@@ -222,8 +223,13 @@ impl World {
     fn pod_with_foreign_volume(&self) -> Option<usize> {
         let record = self.record.as_ref()?;
         self.volumes.iter().find_map(|(at, it)| {
-            let step =
-                preparation::decide(record, *at, "", false, Volume::Used(Some(it.cluster.id)));
+            let step = preparation::decide(
+                record,
+                *at,
+                "",
+                false,
+                Volume::Used(Some(ClusterId(it.cluster.id))),
+            );
             matches!(step, Preparation::Wait(reason) if reason.contains("another cluster"))
                 .then_some(*at)
         })

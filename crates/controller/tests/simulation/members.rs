@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ferrite_controller::{RecoveryOrder, Stage};
 use ferrite_lifecycle::orders::Orders;
+use ferrite_membership::ClusterId;
 use ferrite_proto::{LogIndex, MemberId};
 
 use crate::world::World;
@@ -100,13 +101,13 @@ impl World {
     pub fn run_members(&mut self) {
         let running = self.running();
         let stated = running.iter().filter_map(|at| self.volumes.get(at));
-        let replaced: Vec<u64> = stated
+        let replaced: Vec<_> = stated
             .flat_map(|it| &it.cluster.orders.recovered_from)
             .copied()
             .collect();
         for (at, data) in &mut self.volumes {
             // A member that has a leader only reports a recovered cluster.
-            data.is_superseded |= replaced.contains(&data.cluster.id)
+            data.is_superseded |= replaced.contains(&ClusterId(data.cluster.id))
                 && running.contains(at)
                 && self.pods[at].leader.is_none();
         }
@@ -204,7 +205,7 @@ impl World {
         let cluster = Cluster {
             id: self.new_id(),
             voters: [(at, MemberId(self.new_id()))].into(),
-            orders: old.orders.after_recovery(old.id),
+            orders: old.orders.after_recovery(ClusterId(old.id)),
             ..Cluster::default()
         };
         self.note(format!("etcd-{at} recovers as cluster {}", cluster.id));

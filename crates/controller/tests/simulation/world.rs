@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ferrite_controller::preparation::{self, Preparation, Volume};
 use ferrite_controller::{Controller, Record, RecoveryOrder, Stage};
+use ferrite_membership::ClusterId;
 
 use crate::members::Data;
 
@@ -174,7 +175,7 @@ impl World {
         let cluster = self.volumes.get(&at).map(|it| it.cluster.id);
         let Some((task, order)) = pod.task.take() else {
             let record = self.record.clone().unwrap_or_default();
-            let volume = cluster.map_or(Volume::Empty, |_| Volume::Used(cluster));
+            let volume = cluster.map_or(Volume::Empty, |_| Volume::Used(cluster.map(ClusterId)));
             let task = preparation::decide(
                 &record,
                 at,

@@ -220,6 +220,7 @@ impl Addresses {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ferrite_membership::ClusterId;
 
     fn process(id: MemberId, url: &str) -> Addresses {
         let member = |(id, url): (MemberId, &str)| Member {
@@ -230,7 +231,10 @@ mod tests {
         Addresses::new(
             id,
             &[url.into()],
-            &Cluster::from_members(9, [(MemberId(1), "a"), (MemberId(2), "b")].map(member)),
+            &Cluster::from_members(
+                ClusterId(9),
+                [(MemberId(1), "a"), (MemberId(2), "b")].map(member),
+            ),
         )
     }
 

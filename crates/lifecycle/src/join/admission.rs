@@ -9,6 +9,7 @@ use ferrite_proto::MemberId;
 use super::departure::{displace, needed_admission};
 use super::health::Health;
 use crate::answer::{Answer, Joiner, Request};
+use crate::flags::is_other_token;
 use crate::history::has_published;
 use crate::orders::Orders;
 use crate::rejoin::{self, Change, Facts, Step, learner, remove_learner};
@@ -47,6 +48,12 @@ pub enum Refusal {
     /// With that flag, the newcomer would lower the size, or apply the log differently.
     #[error("this member needs {0}={1}, as the cluster has it")]
     Flag(&'static str, usize),
+    /// The newcomer is meant for another cluster.
+    #[error("the voters have another --initial-cluster-token than this member")]
+    OtherToken,
+    /// A member that keeps failing must not keep a sound one out.
+    #[error("this member was removed for its absence, so the member {0:?} enters first")]
+    Queued(String),
     /// The learner has applied the log differently.
     #[error(
         "the learner at {0} lists other members than the leader; start it empty, with the highest --max-learners that the cluster has had"
@@ -71,6 +78,10 @@ fn id_count(cluster: &Cluster) -> usize {
     cluster.members.len() + cluster.removed.len()
 }
 
+pub(crate) fn next_newcomer_id(cluster: &Cluster) -> MemberId {
+    newcomer_id(cluster, id_count(cluster))
+}
+
 /// Returns the learner that has joined by itself.
 pub fn newcomer(cluster: &Cluster) -> Option<&Member> {
     cluster.learners().find(|it| {
@@ -93,6 +104,12 @@ pub struct Admission<'a> {
 
 impl Admission<'_> {
     fn joiner(&self, member: &Member) -> Option<&Joiner> {
+        // A listed process that is not connected may have taken the orders of a copy of the cluster.
+        // One with the ID of this member is its original.
+        self.facts
+            .links
+            .get(&member.id)
+            .filter(|_| member.id != self.facts.id)?;
         self.facts.statement_of(member.id)?.joiner.as_deref()
     }
 
@@ -121,7 +138,7 @@ impl Admission<'_> {
     }
 
     fn is_dead(&self, id: MemberId) -> bool {
-        self.health.dead.contains(&id) && !self.facts.links.contains_key(&id)
+        self.health.dead.contains(&id) && id != self.facts.id
     }
 
     fn check_open(&self) -> Result<(), Refusal> {
@@ -132,6 +149,7 @@ impl Admission<'_> {
             .filter(|it| it.id != facts.id && facts.links.contains_key(&it.id))
         {
             match facts.statement_of(voter.id) {
+                None if self.is_dead(voter.id) => {}
                 None => return Err(Refusal::Unanswered(real_urls(voter).join(","))),
                 Some(it) if it.role().is_some() && it.joiner.is_none() => {
                     return Err(Refusal::Closed(real_urls(voter).join(",")));
@@ -201,6 +219,12 @@ impl Admission<'_> {
             .iter()
             .filter_map(|url| facts.answers.get(url)?.joiner())
         {
+            let tokens = cluster
+                .voters()
+                .filter_map(|it| facts.statement_of(it.id)?.voter_token());
+            if is_other_token(stated.token, tokens.chain(self.own.token)) {
+                return Err(Refusal::OtherToken);
+            }
             if stated.max_learners < self.own.max_learners {
                 return Err(Refusal::Flag("--max-learners", self.own.max_learners));
             }
@@ -248,10 +272,7 @@ impl Admission<'_> {
         facts.check_quorum(|id| facts.is_healthy(id))?;
         rejoin::check_downgrade(cluster)?;
         rejoin::check_learner_limit(cluster)?;
-        Ok(Some(Change::Add(learner(
-            newcomer_id(cluster, id_count(cluster)),
-            urls,
-        ))))
+        Ok(Some(Change::Add(learner(next_newcomer_id(cluster), urls))))
     }
 
     /// Decides the next step for the learner that is to vote. These steps need no request.
@@ -297,7 +318,7 @@ impl Admission<'_> {
         if !is_ready && !injected_bug!("replace-before-catch-up") {
             return Err(Refusal::Unsteady(new.peer_urls.join(",")));
         }
-        facts.check_quorum(|id| facts.is_healthy(id))?;
+        facts.check_quorum(|id| facts.is_healthy(id) && Some(id) != dead)?;
         // The learner may not have applied the last removal.
         let lacks = |its: &Cluster| {
             facts

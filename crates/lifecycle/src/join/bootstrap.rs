@@ -7,12 +7,13 @@
 use std::collections::BTreeMap;
 
 use ferrite_injected_bugs::injected_bug;
-use ferrite_membership::{Member, member_id};
+use ferrite_membership::{ClusterId, Member, member_id};
 
 use super::search::joiners;
 use crate::answer::{Answer, Answers, Joiner, Plan};
+use crate::flags::is_other_token;
 use crate::succession::same_urls;
-use crate::wait::Wait;
+use crate::wait::{State, Wait};
 
 /// What an empty member does next.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,7 +34,7 @@ pub enum Step {
 
 fn wait(reason: String, way_out: &'static str) -> Step {
     Step::Wait(Wait {
-        state: "init",
+        state: State::Init,
         reason,
         way_out,
     })
@@ -92,6 +93,12 @@ fn propose(own: &Joiner, order: Option<u64>, answers: &Answers) -> Step {
                 "Give all members the same --cluster-size",
             );
         }
+        if is_other_token(own.token, other.token) {
+            return wait(
+                format!("the member at {url} has another --initial-cluster-token"),
+                "Give all members the same token, or take that address out of --join",
+            );
+        }
         if let Some(plan) = &other.plan {
             return wait_for_coordinator(url, plan);
         }
@@ -114,7 +121,7 @@ fn propose(own: &Joiner, order: Option<u64>, answers: &Answers) -> Step {
         ..Member::default()
     };
     Step::Propose(Plan {
-        cluster_id: random.max(1),
+        cluster_id: ClusterId(random.max(1)),
         coordinator: own.name.clone(),
         members: [own]
             .into_iter()

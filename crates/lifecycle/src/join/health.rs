@@ -3,15 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ferrite_proto::MemberId;
+use ferrite_injected_bugs::injected_bug;
+use ferrite_proto::{LogIndex, MemberId};
 
-use super::moves::places_of;
+use crate::record::remember;
 use crate::rejoin::Facts;
 
 /// Election timeouts for which a learner must stay current. One that only catches up between bursts of writes would slow a quorum.
 pub const STEADY_AFTER: u32 = 3;
+/// Election timeouts for which a member must keep up to end its absence. One that crashes at each start does not run for so long.
+pub const PRESENT_AFTER: u32 = 10;
 /// Election timeouts after which an absent member counts as dead. A restart of its process or container takes less.
 pub const DEAD_AFTER: u32 = 30;
+/// The longest time between two rounds that counts. After a longer one, the observer itself has stood still.
+const ROUND_MAX: Duration = Duration::from_secs(5);
 
 /// What one member has observed of the others.
 #[derive(Debug, Clone, Default)]
@@ -20,41 +25,105 @@ pub struct Health {
     pub steady: BTreeSet<MemberId>,
     /// The members that have been absent for [`DEAD_AFTER`].
     pub dead: BTreeSet<MemberId>,
-    healthy_since: BTreeMap<MemberId, Duration>,
-    absent_since: BTreeMap<MemberId, Duration>,
+    /// The peer URLs of the members that were removed during an absence, the latest last.
+    dropped: Vec<Vec<String>>,
+    tracks: BTreeMap<MemberId, Track>,
+    observed_at: Option<Duration>,
+}
+
+/// The observations of one member.
+#[derive(Debug, Clone, Default)]
+struct Track {
+    urls: Vec<String>,
+    /// The number of its process.
+    run: Option<u64>,
+    /// Its applied index, and the bytes of a database that it has received.
+    progress: Option<(LogIndex, u64)>,
+    /// For how long it has been healthy without a break.
+    healthy: Option<Duration>,
+    /// For how long it has been healthy or has caught up, without a break.
+    present: Option<Duration>,
+    absence: Option<Duration>,
+    /// It has returned during this absence, and failed again.
+    has_relapsed: bool,
+}
+
+impl Track {
+    fn observe(&mut self, facts: &Facts<'_>, id: MemberId, passed: Duration) {
+        let statement = facts.statement_of(id);
+        let run = statement.and_then(|it| Some(it.joiner.as_ref()?.run));
+        let progress = statement.and_then(|it| Some((it.role()?.applied, it.role()?.received?)));
+        let has_restarted = self.run.zip(run).is_some_and(|(old, new)| old != new);
+        let is_healthy = (id == facts.id || facts.is_healthy(id)) && !has_restarted;
+        // An older program does not state how a transfer advances.
+        let advances = statement.is_some()
+            && facts.links.contains_key(&id)
+            && !has_restarted
+            && (progress.is_none() || progress != self.progress);
+        (self.run, self.progress) = (run, progress);
+        let longer = |time: Option<Duration>| time.map_or(Duration::ZERO, |it| it + passed);
+        self.healthy = is_healthy.then(|| longer(self.healthy));
+        if is_healthy {
+            self.present = Some(longer(self.present));
+            self.absence = self.absence.map(|it| it + passed);
+        } else if !advances {
+            self.has_relapsed |= self.present.take().is_some() && self.absence.is_some();
+            self.absence = Some(longer(self.absence));
+        } else {
+            self.present.get_or_insert_default();
+        }
+    }
 }
 
 impl Health {
     /// Takes the facts of a round in which all members were asked. `now` is the time since any fixed moment.
     pub fn observe(&mut self, facts: &Facts<'_>, now: Duration, election_timeout: Duration) {
-        // A member without a leader may be the one that is cut off.
-        let ids = || {
-            facts
-                .cluster
-                .members
-                .keys()
-                .copied()
-                .filter(|_| facts.leader.is_some())
-        };
-        let lasting = |since: &mut BTreeMap<MemberId, Duration>,
-                       holds: &dyn Fn(MemberId) -> bool,
-                       timeouts: u32| {
-            *since = ids()
-                .filter(|id| holds(*id))
-                .map(|id| (id, since.get(&id).copied().unwrap_or(now)))
-                .collect();
-            let long = since
-                .iter()
-                .filter(|(_, since)| now.saturating_sub(**since) >= election_timeout * timeouts);
-            long.map(|(id, _)| *id).collect()
-        };
-        let is_absent =
-            |id| !facts.links.contains_key(&id) && places_of(facts, id).next().is_none();
-        self.steady = lasting(
-            &mut self.healthy_since,
-            &|id| facts.is_healthy(id),
-            STEADY_AFTER,
-        );
-        self.dead = lasting(&mut self.absent_since, &is_absent, DEAD_AFTER);
+        // A member without a leader may be the one that is cut off, so its clocks stand still.
+        let before = std::mem::replace(&mut self.observed_at, facts.leader.map(|_| now));
+        (self.steady, self.dead) = Default::default();
+        if facts.leader.is_none() {
+            self.tracks.values_mut().for_each(|it| it.healthy = None);
+            return;
+        }
+        let passed = before.map_or(Duration::ZERO, |it| now.saturating_sub(it).min(ROUND_MAX));
+        self.tracks.retain(|id, track| {
+            let stays = facts.cluster.member(*id).is_some();
+            if !stays && track.absence.is_some() {
+                self.dropped.retain(|urls| *urls != track.urls);
+                remember(&mut self.dropped, track.urls.clone());
+            }
+            stays
+        });
+        let lasts = |time: Option<Duration>, timeouts| time >= Some(election_timeout * timeouts);
+        for (id, member) in &facts.cluster.members {
+            let track = self.tracks.entry(*id).or_default();
+            track.urls.clone_from(&member.peer_urls);
+            track.observe(facts, *id, passed);
+            if lasts(track.present, PRESENT_AFTER)
+                || (track.present.is_some() && injected_bug!("a-moment-ends-absence"))
+            {
+                (track.absence, track.has_relapsed) = (None, false);
+            }
+            if lasts(track.healthy, STEADY_AFTER) && !track.has_relapsed {
+                self.steady.insert(*id);
+            }
+            // A member that returns for the first time keeps its place while it proves itself.
+            if lasts(track.absence, DEAD_AFTER) && (track.present.is_none() || track.has_relapsed) {
+                self.dead.insert(*id);
+            }
+        }
+    }
+
+    /// Whether a member is absent, so that rounds must go on.
+    pub(crate) fn has_absence(&self) -> bool {
+        self.tracks.values().any(|it| it.absence.is_some())
+    }
+
+    /// The position of a newcomer in the queue. A member that was removed during an absence comes after all others.
+    pub(crate) fn turn_of(&self, urls: &[String]) -> Option<usize> {
+        let is_its = |it: &&Track| it.urls == urls && it.absence.is_some();
+        // No round has seen that removal.
+        let latest = self.tracks.values().find(is_its).map(|_| usize::MAX);
+        latest.or_else(|| self.dropped.iter().position(|it| it == urls))
     }
 }

@@ -1,15 +1,15 @@
 //! What members decide when they see a cluster and one that `etcdutl recover` has made from it.
 //!
 //! A recovery and its rehearsal look the same. So a member that follows a leader goes on, and one that starts or finds no leader
-//! stays out. It returns only to a cluster that serves without it.
+//! stays out. It returns only to a cluster that serves without it. Only answers at listed addresses count for this.
 
 use ferrite_injected_bugs::injected_bug;
-use ferrite_membership::Cluster;
+use ferrite_membership::{Cluster, ClusterId};
 
 use crate::answer::{Answer, Answers};
 
 /// Returns the URL of a member whose cluster was recovered from the one with this ID.
-pub fn recovered_at(cluster_id: u64, answers: &Answers) -> Option<&String> {
+pub fn recovered_at(cluster_id: ClusterId, answers: &Answers) -> Option<&String> {
     answers
         .iter()
         .find(|(_, it)| it.is_recovered_from(cluster_id))
@@ -17,7 +17,7 @@ pub fn recovered_at(cluster_id: u64, answers: &Answers) -> Option<&String> {
 }
 
 /// Whether a member of the cluster with this ID states that it has a leader. Such a cluster was not lost.
-pub fn has_leader(cluster_id: u64, answers: &Answers) -> bool {
+pub fn has_leader(cluster_id: ClusterId, answers: &Answers) -> bool {
     answers
         .values()
         .filter_map(Answer::running)
@@ -85,18 +85,35 @@ fn serves_without_own_vote(own: &Cluster, answers: &Answers) -> bool {
     own.voters().filter(|it| is_led(it.id)).count() > own.voters().count() / 2
 }
 
+/// Whether a quorum of voters with `--join` has answered, and takes part in this cluster.
+fn has_quorum(cluster: &Cluster, answers: &Answers) -> bool {
+    let takes_part = |it: &Answer| {
+        it.cluster_id() == Some(cluster.id) && it.joiner().is_some() && !is_replaced(it)
+    };
+    let present = cluster.voters().filter(|it| {
+        it.peer_urls
+            .iter()
+            .filter_map(|url| answers.get(url))
+            .any(takes_part)
+    });
+    present.count() > cluster.voters().count() / 2
+}
+
 fn is_replaced(answer: &Answer) -> bool {
     answer.joiner().is_some_and(|it| it.is_replaced)
 }
 
-/// Returns a URL of a cluster with a leader, and a URL of one that was recovered from it, as in a rehearsal.
+/// Returns a URL of a cluster with a leader or a quorum, and a URL of one that was recovered from it, as in a rehearsal.
 ///
 /// `were_rivals` is the result of the last round. It stands in for the leader, so that an election decides nothing.
 pub fn rivals(answers: &Answers, were_rivals: bool) -> Option<(&String, &String)> {
     answers.iter().find_map(|(url, it)| {
         let id = it.cluster_id()?;
         let recovered = recovered_at(id, answers)?;
-        let may_elect = were_rivals && !is_replaced(it);
+        let may_elect = (were_rivals && !is_replaced(it))
+            || it
+                .running()
+                .is_some_and(|it| has_quorum(&it.cluster, answers));
         (may_elect || has_leader(id, answers)).then_some((url, recovered))
     })
 }

@@ -2,7 +2,7 @@
 
 use ferrite_lifecycle::directory::{Identity, wait_for_volumes};
 use ferrite_lifecycle::history::{History, Introduction, Verdict, judge, mark_of};
-use ferrite_membership::{Cluster, Member};
+use ferrite_membership::{Cluster, ClusterId, Member};
 use ferrite_proto::MemberId;
 
 /// Whether member 1 takes a mark from its own publication, if none of these members has published itself.
@@ -11,7 +11,7 @@ fn defines_mark(members: &[u64], removed: &[u64]) -> bool {
         id: MemberId(*id),
         ..Member::default()
     });
-    let mut before = Cluster::from_members(7, members);
+    let mut before = Cluster::from_members(ClusterId(7), members);
     before.removed.extend(removed.iter().copied().map(MemberId));
     let mut after = before.clone();
     let published = after.set_attributes(MemberId(1), "a".into(), vec!["http://a:1".into()]);
@@ -38,7 +38,7 @@ fn a_fork_admits_old_members_only_to_tell_them_of_their_removal() {
     };
     let fork = old.forked(1);
     let mut cluster = Cluster::from_members(
-        7,
+        ClusterId(7),
         [Member {
             id: MemberId(1),
             ..Member::default()
@@ -81,7 +81,7 @@ fn only_the_forced_member_may_have_a_log_from_before_the_fork() {
         ..History::default()
     };
     let of = |id, history| Identity {
-        cluster_id: 1,
+        cluster_id: ClusterId(1),
         member_id: MemberId(id),
         history,
     };

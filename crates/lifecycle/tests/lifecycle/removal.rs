@@ -4,7 +4,7 @@ use ferrite_lifecycle::answer::{Answer, Answers, Program, Running};
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::history::History;
 use ferrite_lifecycle::start::{Removal, after_removal};
-use ferrite_membership::{Cluster, Member};
+use ferrite_membership::{Cluster, ClusterId, Member};
 use ferrite_proto::MemberId;
 
 #[test]
@@ -18,7 +18,7 @@ fn the_answer_of_etcd_is_final_only_if_no_other_voter_could_know_a_successor() {
     let etcd = Answer::Running(Box::new(Running {
         joiner: None,
         cluster: Cluster {
-            id: 7,
+            id: ClusterId(7),
             members: [1, 2].map(MemberId).map(|id| (id, voter(id))).into(),
             ..Cluster::default()
         },
@@ -27,7 +27,7 @@ fn the_answer_of_etcd_is_final_only_if_no_other_voter_could_know_a_successor() {
         program: Program::Etcd(None),
     }));
     let own = Identity {
-        cluster_id: 7,
+        cluster_id: ClusterId(7),
         member_id: MemberId(3),
         history: History::default(),
     };

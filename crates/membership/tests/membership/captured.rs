@@ -1,7 +1,7 @@
 //! Compares the encoded membership with bytes that etcd 3.4.23 and 3.5.1 wrote.
 
 use ferrite_membership::{
-    Cluster, ConfChangeContext, Member, V2Request, Version, conf_change_for_bootstrap,
+    Cluster, ClusterId, ConfChangeContext, Member, V2Request, Version, conf_change_for_bootstrap,
     decode_v2_request, parse_initial_cluster, v2store,
 };
 use ferrite_proto::raftpb::ConfChange;
@@ -19,7 +19,7 @@ fn one_member(version: Version) -> Cluster {
         client_urls: vec!["http://127.0.0.1:22379".into()],
         ..Member::default()
     };
-    let mut cluster = Cluster::from_members(0, [member]);
+    let mut cluster = Cluster::from_members(ClusterId(0), [member]);
     cluster.version = Some(version);
     cluster
 }
@@ -135,7 +135,7 @@ fn bootstrap_entries_have_etcds_bytes() {
         "etcd-00=http://etcd-00:2380,etcd-01=http://etcd-01:2380,etcd-02=http://etcd-02:2380";
     let pairs = parse_initial_cluster(flag).expect("parses");
     let cluster = Cluster::from_initial_cluster("etcd-cluster-1", &pairs).expect("founds");
-    assert_eq!(cluster.id, 0x6765_65fa_feda_eb51);
+    assert_eq!(cluster.id, ClusterId(0x6765_65fa_feda_eb51));
     let entries = conf_change_for_bootstrap(cluster.members.values());
     let captured: [&[u8]; 3] = [
         b"\x08\x00\x10\x00\x18\xcb\xdf\xb8\xd7\xb5\xd2\xbe\xb9\x97\x01\"O{\"id\":10913060357864828875,\"peerURLs\":[\"http://etcd-02:2380\"],\"name\":\"etcd-02\"}",

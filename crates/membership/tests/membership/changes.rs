@@ -1,7 +1,7 @@
 //! Tests which membership changes are allowed, and the errors for the others.
 
 use ferrite_membership::{
-    Change, Cluster, ConfChangeContext, DowngradeInfo, Error, Member, Version, initial,
+    Change, Cluster, ClusterId, ConfChangeContext, DowngradeInfo, Error, Member, Version, initial,
     parse_initial_cluster,
 };
 use ferrite_proto::MemberId;
@@ -18,7 +18,7 @@ fn member(id: u64) -> Member {
 }
 
 fn three() -> Cluster {
-    Cluster::from_members(9, (1..=3).map(member))
+    Cluster::from_members(ClusterId(9), (1..=3).map(member))
 }
 
 fn change(kind: ConfChangeType, id: u64, context: &str) -> ConfChange {
@@ -186,7 +186,7 @@ fn strict_checks_count_started_voters() {
                 ..member(id)
             },
         });
-        Cluster::from_members(1, members)
+        Cluster::from_members(ClusterId(1), members)
     };
     assert!(cluster(&[true]).is_ready_to_add_voter());
     assert!(!cluster(&[false]).is_ready_to_add_voter());
@@ -277,8 +277,8 @@ fn a_joining_member_adopts_the_ids_of_the_running_cluster() {
         .expect("matches");
     assert_eq!(local.member_ids(), [MemberId(1), MemberId(2), MemberId(3)]);
     assert_eq!(local.member_by_name("y").map(|m| m.id), Some(MemberId(1)));
-    assert_eq!(local.id, 9);
-    let mut small = Cluster::from_members(0, [member(1)]);
+    assert_eq!(local.id, ClusterId(9));
+    let mut small = Cluster::from_members(ClusterId(0), [member(1)]);
     let refusal = small
         .validate_and_assign_ids(&running, &mut initial::same_urls)
         .expect_err("three are not one")
@@ -290,7 +290,7 @@ fn a_joining_member_adopts_the_ids_of_the_running_cluster() {
     for member in running.members.values() {
         assert!(refusal.contains(&member.peer_urls[0]), "{refusal}");
     }
-    let mut wrong = Cluster::from_members(0, [member(1), member(2), member(7)]);
+    let mut wrong = Cluster::from_members(ClusterId(0), [member(1), member(2), member(7)]);
     let refusal = wrong
         .validate_and_assign_ids(&running, &mut initial::same_urls)
         .expect_err("no match")

@@ -1,8 +1,8 @@
 //! Decoding random bytes from a disk or the network never causes a panic.
 
 use ferrite_membership::{
-    Cluster, ConfChangeContext, Member, Version, bucket, decode_v2_request, parse_initial_cluster,
-    v2store,
+    Cluster, ClusterId, ConfChangeContext, Member, Version, bucket, decode_v2_request,
+    parse_initial_cluster, v2store,
 };
 use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::ConfChange;
@@ -19,7 +19,7 @@ proptest! {
         let _ = Member::from_json(&bytes);
         let _ = bucket::decode_member(&bytes, &bytes);
         let _ = bucket::decode_removed(&bytes);
-        let mut cluster = Cluster::from_members(1, [Member { id: MemberId(1), ..Member::default() }]);
+        let mut cluster = Cluster::from_members(ClusterId(1), [Member { id: MemberId(1), ..Member::default() }]);
         let change = ConfChange { id: 0, change_type: kind, node_id: MemberId(id), context: bytes.into() };
         let before = cluster.clone();
         if cluster.apply_conf_change(&change).is_err() {
@@ -43,7 +43,7 @@ proptest! {
         prop_assert_eq!(Member::from_json(json.as_bytes()).expect("reads"), member.clone());
         let context = ConfChangeContext::from_json(json.as_bytes()).expect("reads");
         prop_assert_eq!(context, ConfChangeContext { member: member.clone(), is_promote: false });
-        let cluster = Cluster::from_members(0, [member.clone()]);
+        let cluster = Cluster::from_members(ClusterId(0), [member.clone()]);
         let back = v2store::decode(&v2store::encode(&cluster)).expect("reads");
         // A member that has a name but no client URLs has not published its attributes.
         if !member.client_urls.is_empty() {

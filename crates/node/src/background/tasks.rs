@@ -3,22 +3,14 @@
 use std::time::Duration;
 
 use ferrite_failpoints::failpoint;
-use ferrite_lifecycle::Wait;
 use ferrite_peer::go_duration;
 use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use ferrite_proto::{LogIndex, MemberId};
 
 use super::versions;
-use crate::presence::Topic;
 use crate::{Error, Event, Node, hex};
 
-/// Interval between two checks whether there is a leader.
-const LEADERLESS_POLL: Duration = Duration::from_secs(1);
-/// First log line about a missing leader after this time, or after two election timeouts if that is longer.
-const LEADERLESS_FIRST: Duration = Duration::from_secs(5);
-/// Interval between later log lines about a missing leader.
-const LEADERLESS_LINES: Duration = Duration::from_secs(10);
 /// Interval between two checks whether the first election can be advanced.
 const ADVANCE_POLL: Duration = Duration::from_millis(20);
 /// The checks end after this time.
@@ -117,103 +109,6 @@ pub async fn advance_first_election(node: &Node) {
             return;
         }
         tokio::time::sleep(ADVANCE_POLL).await;
-    }
-}
-
-/// Logs periodically why there is no leader. Ends with the runtime.
-pub async fn log_missing_leader(node: Node) {
-    let first = LEADERLESS_FIRST.max(node.config().election_timeout() * 2);
-    let mut since = tokio::time::Instant::now();
-    let mut next = since + first;
-    loop {
-        tokio::time::sleep(LEADERLESS_POLL).await;
-        let now = tokio::time::Instant::now();
-        let wait = match node.status().leader() {
-            // A second recovery is no way out for such a member.
-            _ if node.config().presence.join.lock().is_replaced() => None,
-            MemberId::NONE if node.status().core().leadership.is_behind_witness => {
-                Some(Wait::behind_witness("this member"))
-            }
-            MemberId::NONE if node.config().join.is_some() && now >= since + first => {
-                VoterReachability::of(&node).wait()
-            }
-            _ => node
-                .status()
-                .core()
-                .leadership
-                .is_removal_held
-                .then(Wait::removal_of_only_copy),
-        };
-        let has_false_witness = node.status().core().leadership.has_false_witness;
-        let wait = wait.or_else(|| has_false_witness.then(Wait::false_witness));
-        node.config().presence.set_wait(Topic::Quorum, wait);
-        if node.status().leader() != MemberId::NONE {
-            since = now;
-            next = now + first;
-        } else if now >= next {
-            next = now + LEADERLESS_LINES;
-            VoterReachability::of(&node).log(since.elapsed());
-        }
-    }
-}
-
-/// Which voters a member without a leader can reach.
-struct VoterReachability {
-    voters: usize,
-    reached: usize,
-    lacking: Vec<String>,
-}
-
-impl VoterReachability {
-    fn of(node: &Node) -> Self {
-        let cluster = node.published().cluster();
-        let transport = node.transport();
-        let mut found = VoterReachability {
-            voters: 0,
-            reached: 0,
-            lacking: Vec::new(),
-        };
-        for member in cluster.members.values().filter(|m| !m.is_learner) {
-            found.voters += 1;
-            if member.id == node.member_id() || transport.active_since(member.id).is_some() {
-                found.reached += 1;
-                continue;
-            }
-            let error = transport.last_error(member.id);
-            found.lacking.push(format!(
-                "{} {} {}: {}",
-                hex(member.id),
-                member.name,
-                member.peer_urls.join(","),
-                error.as_deref().unwrap_or("not tried yet")
-            ));
-        }
-        found
-    }
-
-    fn wait(&self) -> Option<Wait> {
-        (self.voters > 0 && self.reached < self.voters).then(|| Wait {
-            state: "quorum",
-            reason: format!("this member reaches {} of {} voters, and has no leader. A voter whose move is not committed counts only together with all", self.reached, self.voters),
-            way_out: "Start the other members with their data. If that is lost for good, use etcdutl recover; see docs/recover/disaster-recovery.md",
-        })
-    }
-
-    fn log(&self, waited: Duration) {
-        let (voters, reached) = (self.voters, self.reached);
-        let needed = voters / 2 + 1;
-        let seconds = waited.as_secs();
-        if reached < needed {
-            tracing::warn!(
-                "members-not-reached" = ?self.lacking,
-                "no leader for {seconds}s: {reached} of {voters} members are reached, {needed} are needed"
-            );
-        } else {
-            tracing::warn!(
-                "members-not-reached" = ?self.lacking,
-                "no leader for {seconds}s: {reached} of {voters} members are reached, which is enough for an election"
-            );
-        }
     }
 }
 

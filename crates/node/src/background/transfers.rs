@@ -3,8 +3,9 @@
 
 use std::time::{Duration, SystemTime};
 
+use ferrite_datadir::record_file;
+
 use crate::Node;
-use crate::database::record_file;
 
 /// Restores the count of transfers, and records it whenever it has grown. Ends with the runtime.
 pub async fn run(node: Node) {

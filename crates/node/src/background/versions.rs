@@ -4,7 +4,9 @@
 
 use std::time::Duration;
 
+use ferrite_datadir::version::{SERVER_VERSION, major_minor};
 use ferrite_injected_bugs::injected_bug;
+pub use ferrite_membership::version_policy::STORAGE_VERSION_SINCE;
 use ferrite_membership::version_policy::{
     self, DowngradeError, StuckDowngrade, UnsupportedStorage,
 };
@@ -19,15 +21,12 @@ use futures_util::future::join_all;
 use tokio::task::JoinSet;
 
 use crate::config::ETCD_VERSION;
-use crate::state::version::{SERVER_VERSION, major_minor};
 use crate::{Error, Node, hex};
-
-pub use ferrite_membership::version_policy::STORAGE_VERSION_SINCE;
 
 /// Interval at which the leader checks the members' versions, and every member its storage version.
 pub const INTERVAL: Duration = Duration::from_secs(4);
 /// Time limit of a request to another member about its state.
-pub(crate) const MEMBER_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+pub const MEMBER_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time to wait for the other members once one has answered.
 const LAGGARD_TIMEOUT: Duration = Duration::from_millis(500);
 /// HTTP path where a member reports whether a downgrade is in progress.

@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ferrite_datadir::history_file::HistoryFile;
 use ferrite_lifecycle::history::{History, Introduction, Verdict, has_published, judge};
 use ferrite_membership::Cluster;
 use ferrite_proto::MemberId;
 use parking_lot::Mutex;
-
-use crate::database::history_file::HistoryFile;
 
 /// Most senders that are remembered. A request can name any ID.
 const SENDERS_MAX: usize = 128;

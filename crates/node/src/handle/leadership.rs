@@ -24,10 +24,10 @@ impl Node {
         self.0.links.raft.push(Input::AdvanceTicks(ticks));
     }
 
-    /// Tells raft whether the last round has found that a recovery replaces this cluster.
-    pub(crate) fn follow_replacement(&self) {
-        let is_replaced = self.config().presence.join.lock().is_replaced();
-        self.0.links.raft.push(Input::Replaced(is_replaced));
+    /// Tells the transport and raft what the gate allows.
+    pub fn follow_gate(&self, gate: &ferrite_lifecycle::gate::Gate) {
+        self.transport().set_routes(gate.routes().clone());
+        self.0.links.raft.push(Input::Held(gate.is_held()));
     }
 
     /// Counts the transfers of an earlier run, which are forgotten after this many ticks.
@@ -39,7 +39,7 @@ impl Node {
     ///
     /// A leader of etcd takes no writes during a transfer, and gives it up after an election timeout. In that time this member must
     /// write twice: the last entries, and its vote. So it first times an entry that changes nothing.
-    pub(crate) async fn ask_for_leadership(&self) -> Result<(), TooSlowToLead> {
+    pub async fn ask_for_leadership(&self) -> Result<(), TooSlowToLead> {
         let list_alarms = InternalRaftRequest {
             alarm: Some(AlarmRequest::default()),
             ..InternalRaftRequest::default()

@@ -9,9 +9,8 @@ use ferrite_apply::Response;
 use ferrite_injected_bugs::injected_bug;
 use ferrite_lifecycle::updated_learners::may_be_mistaken;
 use ferrite_membership::{Cluster, ConfChangeContext, Member};
-use ferrite_proto::etcdserverpb as pb;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
-use ferrite_proto::{LogIndex, MemberId};
+use ferrite_proto::{LogIndex, MemberId, etcdserverpb as pb};
 
 use super::Node;
 use crate::error::Error;
@@ -19,7 +18,7 @@ use crate::stage::raft::Input;
 use crate::state::{Event, ProposalResult, ReadWaiter};
 
 /// A member counts as healthy once it has been connected this long.
-pub(crate) const HEALTHY_AFTER: Duration = Duration::from_secs(5);
+pub const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 /// A learner can be promoted once it has this percentage of the leader's log.
 const READY_PERCENT: u64 = 90;
 
@@ -132,12 +131,12 @@ impl Node {
     }
 
     /// Ends this member as removed, because another one has stated that.
-    pub(crate) fn report_removal(&self) {
+    pub fn report_removal(&self) {
         let _stopping = self.0.links.events.send(Event::RemovedSelf);
     }
 
     /// Submits the change that `input` builds for a request ID, and waits until it is applied or this member does not lead.
-    pub(crate) async fn change_membership(
+    pub async fn change_membership(
         &self,
         input: impl FnOnce(u64) -> Input<ReadWaiter>,
     ) -> ProposalResult {

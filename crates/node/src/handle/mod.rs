@@ -13,14 +13,15 @@ mod memory;
 mod no_space;
 mod peer_handler;
 mod physical_compaction;
+pub mod promotion;
 mod propose;
 mod read;
 mod renewal_batches;
 pub mod renewals;
 mod repair;
 mod scrub;
-pub(crate) mod sender_check;
-pub(crate) mod start;
+pub mod sender_check;
+pub mod start;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -28,6 +29,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use ferrite_apply::AuthView;
+use ferrite_datadir::disk::Disk;
+use ferrite_datadir::engine::Engine;
+use ferrite_membership::ClusterId;
 use ferrite_metrics::Metrics;
 use ferrite_mvcc::Store;
 use ferrite_peer::Transport;
@@ -38,8 +42,6 @@ use crate::OnFatal;
 use crate::channel::queue;
 use crate::channel::shared_stage::SharedStage;
 use crate::config::Config;
-use crate::database::disk::Disk;
-use crate::database::engine::Engine;
 use crate::state::ExpiryObserver;
 use crate::state::applied_state::AppliedState;
 use crate::state::ids::IdGenerator;
@@ -77,7 +79,7 @@ struct Inner {
     on_fatal: OnFatal,
     config: Config,
     member_id: MemberId,
-    cluster_id: u64,
+    cluster_id: ClusterId,
     restarted: bool,
     store: Arc<Store>,
     links: Links,
@@ -107,7 +109,7 @@ impl Node {
     }
 
     /// The ID of the cluster.
-    pub fn cluster_id(&self) -> u64 {
+    pub fn cluster_id(&self) -> ClusterId {
         self.0.cluster_id
     }
 

@@ -3,6 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ferrite_datadir::disk::Disk;
+use ferrite_datadir::fault_marker::Marker;
+use ferrite_datadir::incoming::Incoming;
+use ferrite_datadir::progress::Progress;
+use ferrite_datadir::snapshot::{prepare, source};
 use ferrite_membership::v2store;
 use ferrite_peer::{Handler, ReceiveError, SnapshotCheck, SnapshotSource, ask_snapshot_offer};
 use ferrite_proto::MemberId;
@@ -11,17 +16,12 @@ use ferrite_raft::{is_local_msg, is_local_target};
 use ferrite_witness::wire::WITHOUT_DATABASE;
 
 use super::history_filter::HistoryFilter;
-use super::sender_check::SenderCheck;
+use super::sender_check::{Gatekeeper, SenderCheck};
 use crate::channel::mailbox;
 use crate::config::Config;
-use crate::database::disk::Disk;
-use crate::database::fault_marker::Marker;
-use crate::database::incoming::Incoming;
-use crate::database::snapshot::{prepare, source};
 use crate::stage::log::Input as LogInput;
 use crate::stage::raft::Input;
 use crate::state::Event;
-use crate::state::progress::Progress;
 use crate::threads::links::Links;
 use crate::threads::transfer::PacedReader;
 
@@ -35,6 +35,8 @@ pub struct PeerHandler {
     pub disk: Disk,
     /// Judges the histories of other members.
     pub history: Arc<HistoryFilter>,
+    /// Decides whom this member believes.
+    pub keeper: Arc<dyn Gatekeeper>,
     /// The queues and the shared state.
     pub links: Links,
 }
@@ -44,6 +46,7 @@ impl PeerHandler {
         SenderCheck {
             config: &self.config,
             history: &self.history,
+            keeper: &*self.keeper,
             cluster: self.links.published.cluster(),
         }
     }
@@ -69,7 +72,8 @@ impl Handler for PeerHandler {
 
     fn admits(&self, from: MemberId, introduction: &str) -> bool {
         self.check().admits(from, introduction, |reason| {
-            let marker = Marker::of_running(&self.disk, &self.config, self.history.own());
+            let marker =
+                Marker::of_running(&self.disk, &self.config.directory(), self.history.own());
             self.links.wal.push(LogInput::Fault { marker, reason });
         })
     }
@@ -110,8 +114,10 @@ impl Handler for PeerHandler {
         self.links.raft.push(Input::SnapshotSent { id, ok });
     }
 
-    fn removed_by_cluster(&self) {
-        let _stopping = self.links.events.send(Event::RemovedSelf);
+    fn removed_by_cluster(&self, by: MemberId) {
+        if self.keeper.believes_removal(by) {
+            let _stopping = self.links.events.send(Event::RemovedSelf);
+        }
     }
 
     fn open_snapshot(&self, msg: &Message) -> Result<SnapshotSource, String> {
@@ -145,7 +151,12 @@ impl Handler for PeerHandler {
     }
 
     fn check_snapshot(&self, msg: &Message) -> Box<dyn SnapshotCheck> {
-        Box::new(Incoming::new(&self.disk, &self.config, self.member_id, msg))
+        Box::new(Incoming::new(
+            &self.disk,
+            &self.config.directory(),
+            self.member_id,
+            msg,
+        ))
     }
 }
 

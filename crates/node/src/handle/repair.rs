@@ -12,17 +12,17 @@ use crate::state::repair::RepairStatus;
 
 impl Node {
     /// What the apply stage publishes for the repair.
-    pub(crate) fn repair_status(&self) -> &Arc<Mutex<RepairStatus>> {
+    pub fn repair_status(&self) -> &Arc<Mutex<RepairStatus>> {
         &self.0.links.repair
     }
 
     /// Passes an order of the repair to the apply stage.
-    pub(crate) fn order_repair(&self, order: Order) {
+    pub fn order_repair(&self, order: Order) {
         self.0.links.apply.push(ApplyInput::Repair(order));
     }
 
     /// Opens the database for the receiver of `message`, with this member's term. This blocks.
-    pub(crate) fn open_database(&self, message: &Message) -> Result<SnapshotSource, String> {
+    pub fn open_database(&self, message: &Message) -> Result<SnapshotSource, String> {
         let (reply, flushed) = mpsc::channel();
         self.0.links.apply.push(ApplyInput::Flush(reply));
         // Without this commit, the file may still be new enough.

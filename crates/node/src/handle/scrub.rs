@@ -9,7 +9,7 @@ use crate::stage::pacer::Work;
 
 impl Node {
     /// Returns the pause after a step of a scrub that began at `started`.
-    pub(crate) fn scrub_pause(&self, started: Instant) -> Duration {
+    pub fn scrub_pause(&self, started: Instant) -> Duration {
         self.0
             .links
             .pacer
@@ -17,7 +17,7 @@ impl Node {
     }
 
     /// Passes a step of the replacement of damaged log segments to the stages.
-    pub(crate) fn replace_segments(&self, log: LogInput, apply: Option<ApplyInput>) {
+    pub fn replace_segments(&self, log: LogInput, apply: Option<ApplyInput>) {
         self.0.links.apply.push_all(apply);
         self.0.links.wal.push(log);
     }

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use ferrite_lifecycle::gate::Gate;
 use ferrite_lifecycle::history::{Introduction, Verdict};
-use ferrite_lifecycle::join::moves::is_misplaced;
-use ferrite_lifecycle::succession::{are_related, real_urls, same_urls};
+use ferrite_lifecycle::succession::are_related;
 use ferrite_membership::Cluster;
 use ferrite_membership::id::parse_id;
 use ferrite_proto::MemberId;
@@ -13,11 +13,26 @@ use super::history_filter::HistoryFilter;
 use crate::config::Config;
 use crate::recovery::log_fault;
 
+/// The part of the process that decides whom this member believes. No method blocks.
+pub trait Gatekeeper: Send + Sync {
+    /// With which processes the member exchanges raft messages.
+    fn gate(&self) -> Arc<Gate>;
+    /// The gate has refused a request from these comma-separated peer URLs.
+    fn note_caller(&self, urls: &str);
+    /// Another member has refused a request, because the ID of this one is removed. Returns whether this member ends at once.
+    fn believes_removal(&self, by: MemberId) -> bool;
+}
+
 /// A member at one moment.
-pub(crate) struct SenderCheck<'a> {
-    pub(crate) config: &'a Config,
-    pub(crate) history: &'a HistoryFilter,
-    pub(crate) cluster: Arc<Cluster>,
+pub struct SenderCheck<'a> {
+    /// Its configuration.
+    pub config: &'a Config,
+    /// Its history.
+    pub history: &'a HistoryFilter,
+    /// The owner of its gate.
+    pub keeper: &'a dyn Gatekeeper,
+    /// Its applied membership.
+    pub cluster: Arc<Cluster>,
 }
 
 /// Returns the ID that a request is meant for, and what its sender says.
@@ -31,7 +46,8 @@ impl SenderCheck<'_> {
         self.history.own().identity().member_id
     }
 
-    pub(crate) fn introduction(&self, leads: bool, to: MemberId) -> Option<String> {
+    /// The text that accompanies each request to the member `to`.
+    pub fn introduction(&self, leads: bool, to: MemberId) -> Option<String> {
         let own = Introduction {
             joins: self.config.join.is_some(),
             ..self.history.introduction(&self.cluster, leads, to)
@@ -40,12 +56,7 @@ impl SenderCheck<'_> {
     }
 
     /// Whether a request is served. Calls `end` with the reason if the request shows that this member's log is lost.
-    pub(crate) fn admits(
-        &self,
-        from: MemberId,
-        introduction: &str,
-        end: impl FnOnce(String),
-    ) -> bool {
+    pub fn admits(&self, from: MemberId, introduction: &str, end: impl FnOnce(String)) -> bool {
         let (to, mut other) = parse_introduction(introduction);
         // An outdated address can lead a request for another member here.
         other.knows_receiver &= to.is_some_and(|to| are_related(self.id(), to));
@@ -59,55 +70,33 @@ impl SenderCheck<'_> {
         false
     }
 
-    /// A copy of a disk would take the streams away from its original. It is served once a round has chosen it. A member of a replaced
-    /// cluster refuses all peers.
-    pub(crate) fn admits_address(&self, from: MemberId, introduction: &str, urls: &str) -> bool {
-        let state = self.config.presence.join.lock();
-        if state.is_replaced() {
-            return false;
-        }
-        let had_flag = state.record.joiners.contains(&from);
-        drop(state);
-        let has_flag = self.config.join.is_some() && parse_introduction(introduction).1.joins;
-        if !has_flag && !had_flag {
-            return true;
-        }
+    /// Whether the gate admits a sender that names these comma-separated peer URLs.
+    pub fn admits_address(&self, from: MemberId, introduction: &str, urls: &str) -> bool {
         let stated: Vec<String> = urls.split(',').map(str::to_owned).collect();
-        let is_routed = self
-            .urls_of(from)
-            .is_none_or(|route| same_urls(&route, &stated));
-        let is_routed = is_routed && (has_flag || !is_misplaced(&self.cluster, from, &stated));
-        if !is_routed {
-            self.config.presence.note_caller(urls);
+        let sender = parse_introduction(introduction).1;
+        let admits = self
+            .keeper
+            .gate()
+            .admits(&self.cluster, from, sender, &stated);
+        if !admits {
+            self.keeper.note_caller(urls);
         }
-        is_routed
+        admits
     }
 
-    /// Whether this member or the other one runs at a URL that is not listed. One without `--join` has no route.
-    pub(crate) fn has_moved_for(&self, to: MemberId) -> bool {
-        let route = self.config.presence.join.lock().routes.get(&to).cloned();
-        route.is_some_and(|urls| {
-            is_misplaced(&self.cluster, to, &urls)
-                || is_misplaced(&self.cluster, self.id(), &self.config.peer_urls)
-        })
+    /// See [`Gate::has_moved_for`].
+    pub fn has_moved_for(&self, to: MemberId) -> bool {
+        self.keeper
+            .gate()
+            .has_moved_for(&self.cluster, (self.id(), &self.config.peer_urls), to)
     }
 
-    pub(crate) fn shares_urls_with(&self, id: MemberId) -> bool {
+    pub(super) fn shares_urls_with(&self, id: MemberId) -> bool {
         self.config.join.is_some() || are_related(self.id(), id)
     }
 
     /// The URLs at which this member reaches another one.
-    pub(crate) fn urls_of(&self, id: MemberId) -> Option<Vec<String>> {
-        let listed = real_urls(self.cluster.member(id)?);
-        Some(
-            self.config
-                .presence
-                .join
-                .lock()
-                .routes
-                .get(&id)
-                .cloned()
-                .unwrap_or(listed),
-        )
+    pub(super) fn urls_of(&self, id: MemberId) -> Option<Vec<String>> {
+        self.keeper.gate().urls_of(&self.cluster, id)
     }
 }

@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use ferrite_datadir::fault_marker::Marker;
+use ferrite_lifecycle::gate::Gate;
 use ferrite_lifecycle::succession::real_urls;
-use ferrite_membership::{Cluster, Member};
+use ferrite_membership::{Cluster, ClusterId, Member};
 use ferrite_peer::{Handler, Transport};
 use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::AlarmType;
@@ -16,11 +18,11 @@ use tokio::sync::mpsc;
 use super::admission::Admission;
 use super::history_filter::HistoryFilter;
 use super::peer_handler::PeerHandler;
+use super::sender_check::Gatekeeper;
 use super::{Inner, Node, Threads};
 use crate::channel::mailbox;
 use crate::channel::shared_stage::SharedStage;
 use crate::config::{self, Config};
-use crate::database::fault_marker::Marker;
 use crate::error::Error;
 use crate::recovery::StartError;
 use crate::recovery::assemble::assemble;
@@ -46,6 +48,7 @@ impl Node {
     pub fn start(
         config: Config,
         recovered: Recovered,
+        keeper: Arc<dyn Gatekeeper>,
         runtimes: &[Handle],
         on_fatal: OnFatal,
     ) -> Result<(Node, mpsc::UnboundedReceiver<Event>), StartError> {
@@ -59,10 +62,12 @@ impl Node {
         let (restarted, remotes) = (recovered.restarted, recovered.remotes.clone());
         let nonce = startup_nonce(unix_ms);
         let ids = recovered.request_ids(unix_ms, nonce);
-        let marker = Marker::of_running(&recovered.disk, &config, &recovered.history);
+        let marker = Marker::of_running(&recovered.disk, &config.directory(), &recovered.history);
         let history = Arc::new(HistoryFilter::new(Arc::clone(&recovered.history)));
         let disk = recovered.disk.clone();
-        let stages = assemble(&config, recovered, nonce, nonce >> 1, now)?;
+        let mut stages = assemble(&config, recovered, nonce, nonce >> 1, now)?;
+        let gate = keeper.gate();
+        stages.raft.set_held(gate.is_held());
         let applier = stages.apply.applier();
         let (store, auth) = (Arc::clone(applier.store()), applier.auth().view().clone());
         threads::apply::set_version_metric(&config.metrics, applier.cluster());
@@ -74,6 +79,7 @@ impl Node {
             config: config.clone(),
             disk: disk.clone(),
             history: Arc::clone(&history),
+            keeper,
             links: links.clone(),
         };
         let transport = start_transport(
@@ -81,6 +87,7 @@ impl Node {
             member_id,
             &links.published.cluster(),
             Arc::new(handler),
+            &gate,
             &remotes,
             runtimes,
         );
@@ -186,11 +193,12 @@ impl Node {
 }
 
 /// Starts the transport, and connects to the known members.
-pub(crate) fn start_transport(
+pub fn start_transport(
     config: &Config,
     member_id: MemberId,
     cluster: &Cluster,
     handler: Arc<dyn Handler>,
+    gate: &Gate,
     remotes: &[Member],
     runtimes: &[Handle],
 ) -> Transport {
@@ -200,8 +208,7 @@ pub(crate) fn start_transport(
         runtimes,
         &config.dialer,
     );
-    let routes = config.presence.join.lock().routes.clone();
-    transport.set_routes(routes);
+    transport.set_routes(gate.routes().clone());
     threads::apply::replace_peers(&transport, cluster);
     for member in remotes {
         transport.add_remote(member.id, &real_urls(member));
@@ -262,10 +269,14 @@ fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<JoinHandle<(
         .map_err(StartError::Thread)
 }
 
-fn peer_config(config: &Config, member_id: &MemberId, cluster_id: u64) -> ferrite_peer::Config {
+fn peer_config(
+    config: &Config,
+    member_id: &MemberId,
+    cluster_id: ClusterId,
+) -> ferrite_peer::Config {
     ferrite_peer::Config {
         member_id: *member_id,
-        cluster_id,
+        cluster_id: cluster_id.0,
         local_peer_urls: config.peer_urls.clone(),
         server_version: config::ETCD_VERSION.into(),
         min_cluster_version: config::MIN_CLUSTER_VERSION.into(),
@@ -285,7 +296,7 @@ mod tests {
     #[test]
     fn the_peer_dial_timeout_is_a_second_plus_an_election_timeout() {
         let mut config = config::tests::alone(std::path::Path::new("/nonexistent"));
-        let limit = |config: &Config| peer_config(config, &MemberId(1), 2).dial_timeout;
+        let limit = |config: &Config| peer_config(config, &MemberId(1), ClusterId(2)).dial_timeout;
         assert_eq!(limit(&config), Duration::from_secs(2));
         config.election_ticks = 50;
         assert_eq!(limit(&config), Duration::from_secs(6));

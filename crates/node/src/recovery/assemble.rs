@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
+use ferrite_datadir::disk::Disk;
+use ferrite_mvcc::Store;
 use ferrite_proto::{LogIndex, MemberId};
 use ferrite_raft::{NO_LIMIT, RawNode, ReadOnlyOption};
 use parking_lot::Mutex;
@@ -34,6 +36,14 @@ const APPLY_BYTES_MAX: u64 = 16 << 20;
 const CATCH_UP_IDLE_MS: u128 = 30_000;
 /// An unanswered read-index message is sent again after this many milliseconds.
 pub(crate) const READ_RETRY_MS: u128 = 500;
+
+/// Gives the store its temporary files for compacted pairs.
+fn set_spill(config: &Config, disk: &Disk, store: &Store) {
+    let quota = config.quota_bytes.unwrap_or(u64::MAX);
+    if let Some(spill) = disk.spill(&config.directory(), quota, config.budget().held_bytes()) {
+        store.set_spill(spill);
+    }
+}
 
 /// The stages of one member. `R` is the type of a waiting linearizable read.
 pub struct Stages<R> {
@@ -99,7 +109,6 @@ pub fn assemble<R>(
         config.join.as_ref().map(|_| &*config.peer_urls),
     );
     raft.ignore_members(removed);
-    raft.set_replaced(config.presence.join.lock().is_replaced());
     let log = LogStage::new(
         recovered.wal,
         snaps.clone(),
@@ -108,9 +117,7 @@ pub fn assemble<R>(
         recovered.last_snapshot,
     )
     .with_max_snapshots(config.max_snapshots);
-    if let Some(spill) = recovered.disk.spill(config) {
-        recovered.applier.store().set_spill(spill);
-    }
+    set_spill(config, &recovered.disk, recovered.applier.store());
     let commit = CommitStage {
         backend: recovered.applier.backend().clone(),
         engine: Arc::new(Mutex::new(recovered.engine)),

@@ -4,31 +4,11 @@
 //! ahead of its log, or of a tail that these entries replace. That cannot be told from a log that has lost entries.
 
 use ferrite_apply::AppliedPosition;
+use ferrite_datadir::log_position::{is_other_entry, term_of};
 use ferrite_membership::Version;
-use ferrite_proto::raftpb::Entry;
-use ferrite_proto::{LogIndex, Term, walpb};
+use ferrite_proto::{LogIndex, walpb};
 
 use super::StartError;
-
-/// From this cluster version on, every member stores the term of its applied index. etcd 3.4 keeps that of a restored backup.
-const TERM_STORED_SINCE: Version = Version::new(3, 5, 0);
-
-/// The term of the entry with this index.
-pub fn term_of(entries: &[Entry], index: LogIndex) -> Option<Term> {
-    let entry = entries.iter().find(|entry| entry.index == index);
-    entry.map(|entry| entry.term)
-}
-
-/// Whether a database has `applied` another entry than the one of `logged_term` that a log with this `commit` index has there.
-pub fn is_other_entry(
-    applied: AppliedPosition,
-    cluster_version: Option<Version>,
-    logged_term: Term,
-    commit: LogIndex,
-) -> bool {
-    let has_term = applied.term != Term::ZERO && cluster_version >= Some(TERM_STORED_SINCE);
-    has_term && applied.term != logged_term && commit < applied.index
-}
 
 /// Returns the position of a database that has `stored` one, with the term that the `log` after the `record` has for it.
 ///
@@ -64,6 +44,8 @@ pub(super) fn applied_position(
 
 #[cfg(test)]
 mod tests {
+    use ferrite_proto::Term;
+    use ferrite_proto::raftpb::Entry;
     use ferrite_proto::raftpb::HardState;
 
     use super::*;

@@ -3,11 +3,11 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use ferrite_datadir::disk::Disk;
 use ferrite_wal::fs::OpenMode;
 
 use super::error::{StartError, io};
 use crate::config::Config;
-use crate::database::disk::Disk;
 
 /// Warns if other users can enter the data directory.
 pub fn warn_of_permissions(config: &Config) {

@@ -1,13 +1,12 @@
 //! Finds out at a start whether a crash may have come between the commit of a downgrade and its snapshot. Without that snapshot, an
 //! older server reads the entry with the higher cluster version, and ends.
 
+use ferrite_datadir::version::SERVER_VERSION;
 use ferrite_membership::Cluster;
 use ferrite_membership::version_policy::active_downgrade;
 use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::raftpb::{Entry, EntryType};
 use prost::Message as _;
-
-use crate::state::version::SERVER_VERSION;
 
 /// Whether a downgrade is under way, or has begun or ended in the `entries` after the newest snapshot.
 pub(super) fn needs_snapshot(cluster: &Cluster, entries: &[Entry]) -> bool {

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use ferrite_datadir::defrag::DefragError;
+use ferrite_datadir::metadata::Incompatible;
 use ferrite_go_text as go_text;
 use ferrite_lifecycle::directory::Defect;
 use ferrite_proto::{LogIndex, MemberId, Term};
 
 use super::log_fault::LogFault;
-use crate::database::defrag::DefragError;
-use crate::database::metadata::Incompatible;
 
 /// etcd applies entries before its log has them, and recovers from that by itself.
 const AFTER_ETCD: &str = "If etcd was the last to run here and has crashed, start etcd again instead, let it catch up, and stop it with SIGTERM";
@@ -224,7 +224,7 @@ impl StartError {
 }
 
 /// Turns an I/O error into a [`StartError`] that names the operation and its path.
-pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> StartError {
+pub fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> StartError {
     let path = path.to_owned();
     move |source| StartError::Io {
         action,

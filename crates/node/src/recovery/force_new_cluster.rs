@@ -68,8 +68,8 @@ mod tests {
     use ferrite_lifecycle::history::History;
 
     use super::*;
-    use crate::database::disk::Disk;
     use crate::recovery::recover::recover_on;
+    use ferrite_datadir::disk::Disk;
 
     #[test]
     fn a_repeated_force_keeps_its_parent_and_gets_another_mark() {

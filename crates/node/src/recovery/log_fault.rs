@@ -26,7 +26,7 @@ pub enum LogFault {
 
 impl LogFault {
     /// Decodes a marker. The file holds only text, so the words that identify a kind are part of its format.
-    pub(crate) fn decode(text: String) -> Self {
+    pub fn decode(text: String) -> Self {
         match text.as_str() {
             REMOVED => Self::Removed,
             _ if text.contains(ONLY_COPY) => Self::OnlyCopy(text),

@@ -3,18 +3,18 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use ferrite_datadir::disk::Disk;
+use ferrite_datadir::engine::DatabaseView;
+use ferrite_datadir::fault_marker::Marker;
+use ferrite_datadir::files::DAMAGED_SUFFIX;
+use ferrite_datadir::history_file::read_identity;
+use ferrite_datadir::metadata::DatabaseMetadata;
 use ferrite_proto::LogIndex;
 use ferrite_wal::fs::OpenMode;
 use ferrite_wal::names::{SNAP_DB_SUFFIX, SNAP_SUFFIX, WAL_SUFFIX};
 
 use super::error::{StartError, io};
 use crate::config::Config;
-use crate::database::disk::Disk;
-use crate::database::engine::DatabaseView;
-use crate::database::fault_marker::Marker;
-use crate::database::history_file::read_identity;
-use crate::database::metadata::DatabaseMetadata;
-use crate::files::DAMAGED_SUFFIX;
 
 /// Size of a database before its first commit: four pages.
 const NEW_DATABASE_BYTES: u64 = 4 * 4096;
@@ -24,12 +24,12 @@ const NEW_DATABASE_BYTES: u64 = 4 * 4096;
 /// # Errors
 /// The directory cannot be read.
 pub fn has_remains(disk: &Disk, config: &Config) -> Result<bool, StartError> {
-    let (marker, database) = (Marker::of(disk, config), config.database());
+    let (marker, database) = (Marker::of(disk, &config.directory()), config.database());
     let is_marked = marker.read().map_err(io("read", marker.path()))?.is_some();
     // A crash may have come between `set_aside` and the new log.
     let kept = config.files().damaged_database();
     let was_set_aside = disk.exists(&kept).map_err(io("open", &kept))?
-        && !matches!(read_identity(disk, config), Ok(None));
+        && !matches!(read_identity(disk, &config.directory()), Ok(None));
     if is_marked || was_set_aside {
         return Ok(true);
     }
@@ -82,7 +82,7 @@ fn keep(disk: &Disk, path: &Path, kept: &Path) -> Result<(), StartError> {
 /// # Errors
 /// The I/O error.
 pub fn set_aside(disk: &Disk, config: &Config) -> Result<(), StartError> {
-    let (fs, marker) = (disk.fs(), Marker::of(disk, config));
+    let (fs, marker) = (disk.fs(), Marker::of(disk, &config.directory()));
     let list = |dir: &Path| match fs.list(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
         names => names.map_err(io("read the folder", dir)),

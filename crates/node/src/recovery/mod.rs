@@ -7,7 +7,7 @@ pub mod assemble;
 pub mod coverage;
 pub mod directories;
 mod downgrade;
-pub(crate) mod error;
+pub mod error;
 mod force_new_cluster;
 pub mod log_fault;
 pub mod lost_log;

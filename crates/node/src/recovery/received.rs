@@ -3,6 +3,9 @@
 //! another cluster.
 
 use ferrite_apply::Applier;
+use ferrite_datadir::disk::Disk;
+use ferrite_datadir::engine::DatabaseView;
+use ferrite_datadir::metadata::DatabaseMetadata;
 use ferrite_injected_bugs::rare_branch;
 use ferrite_proto::{LogIndex, walpb};
 use ferrite_wal::Wal;
@@ -10,9 +13,6 @@ use ferrite_wal::snap::{SnapDir, snap_db_name};
 
 use super::error::{StartError, io};
 use crate::config::Config;
-use crate::database::disk::Disk;
-use crate::database::engine::DatabaseView;
-use crate::database::metadata::DatabaseMetadata;
 
 /// Renames the database that was received for `record` over the member's own, which has `applied` an earlier entry and is closed.
 pub(super) fn install(

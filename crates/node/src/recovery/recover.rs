@@ -24,20 +24,25 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ferrite_apply::{AppliedPosition, Applier, Lessor};
+use ferrite_datadir::disk::Disk;
+use ferrite_datadir::engine::{DatabaseView, Engine};
+use ferrite_datadir::fault_marker::Marker;
+use ferrite_datadir::history_file::{Found, HistoryFile, read_identity};
+use ferrite_datadir::metadata::{DatabaseMetadata, store_term};
+use ferrite_datadir::{damage, defrag, members};
 use ferrite_injected_bugs::rare_branch;
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::flags::{Taken, check_unused};
 use ferrite_lifecycle::history::{History, forced_origin, origin_of};
 use ferrite_membership::{
-    Cluster, Member, Version, conf_change_for_bootstrap, initial, parse_initial_cluster,
+    Cluster, ClusterId, Member, Version, conf_change_for_bootstrap, initial, parse_initial_cluster,
 };
 use ferrite_mvcc::{Backend, ReadError, RestoreOptions, Store};
 use ferrite_proto::etcdserverpb::Metadata;
 use ferrite_proto::raftpb::{
     ConfChange, ConfChangeType, Entry, EntryType, HardState, Snapshot, SnapshotMetadata,
 };
-use ferrite_proto::walpb;
-use ferrite_proto::{LogIndex, MemberId, Term};
+use ferrite_proto::{LogIndex, MemberId, Term, walpb};
 use ferrite_raft::MemStorage;
 use ferrite_wal::Wal;
 use prost::Message;
@@ -48,12 +53,6 @@ use super::force_new_cluster::force_new_cluster;
 use super::log_fault::LogFault;
 use super::{received, resolve};
 use crate::config::Config;
-use crate::database::disk::Disk;
-use crate::database::engine::{DatabaseView, Engine};
-use crate::database::fault_marker::Marker;
-use crate::database::history_file::{Found, HistoryFile, read_identity};
-use crate::database::metadata::{DatabaseMetadata, store_term};
-use crate::database::{damage, defrag, members};
 use crate::pacing::constants::ZEROING_PAUSE;
 use crate::state::ids::IdGenerator;
 
@@ -73,7 +72,7 @@ pub struct Recovered {
     /// The ID of this member.
     pub member_id: MemberId,
     /// The ID of the cluster.
-    pub cluster_id: u64,
+    pub cluster_id: ClusterId,
     /// The history of the data directory.
     pub history: Arc<HistoryFile>,
     /// The log entries in memory.
@@ -105,7 +104,8 @@ impl Recovered {
 /// # Errors
 /// The log directory cannot be read.
 pub fn is_initialized(config: &Config) -> Result<bool, StartError> {
-    Ok(Wal::exists(&config.wal_dir())? || crate::database::witness_file::path(config).exists())
+    Ok(Wal::exists(&config.wal_dir())?
+        || ferrite_datadir::witness_file::path(&config.directory()).exists())
 }
 
 /// Checks whether a member without a data directory may bootstrap or join as its flags say. Runs before anything is written.
@@ -137,7 +137,7 @@ pub fn recover_on(
 ) -> Result<Recovered, StartError> {
     let database = config.database();
     let initialized = Wal::exists_on(&**disk.fs(), &config.wal_dir())?;
-    let marker = Marker::of(disk, config);
+    let marker = Marker::of(disk, &config.directory());
     let fault = marker.read().map_err(io("read", marker.path()))?;
     let marked = fault.is_some();
     if let Some(reason) = fault
@@ -249,7 +249,7 @@ fn verified_initial_cluster(config: &Config) -> Result<Vec<(String, String)>, St
 }
 
 /// The cluster that the flags describe, with the IDs from the running cluster, and this member's ID.
-pub(crate) fn described(
+pub fn described(
     config: &Config,
     remote: Option<&Cluster>,
 ) -> Result<(Cluster, MemberId), StartError> {
@@ -294,7 +294,8 @@ pub(crate) fn described(
     Ok((cluster, own))
 }
 
-pub(crate) fn identity(cluster_id: u64, member_id: MemberId) -> Identity {
+/// The identity of a member that does not know its history.
+pub fn identity(cluster_id: ClusterId, member_id: MemberId) -> Identity {
     Identity {
         cluster_id,
         member_id,
@@ -331,7 +332,7 @@ fn found(identity: Identity, storage: &MemStorage, applier: &Applier) -> Found {
 }
 
 fn knows_history(disk: &Disk, config: &Config) -> Result<bool, StartError> {
-    let identity = read_identity(disk, config)
+    let identity = read_identity(disk, &config.directory())
         .map_err(io("read the history file in", &config.member_dir()))?;
     Ok(identity.is_some_and(|it| it.history != History::default()))
 }
@@ -363,12 +364,12 @@ pub(super) fn open_history(
     config: &Config,
     found: Found,
 ) -> Result<Arc<HistoryFile>, StartError> {
-    HistoryFile::open(disk, config, found)
+    HistoryFile::open(disk, &config.directory(), found)
         .map_err(io("read the history file in", &config.member_dir()))
 }
 
 /// Joins or bootstraps `cluster` with an empty data directory, whatever the flags say about its members.
-pub(crate) fn enter(
+pub fn enter(
     disk: &Disk,
     config: &Config,
     cluster: &Cluster,
@@ -399,7 +400,7 @@ fn create(
     let own = identity.member_id;
     let metadata = Metadata {
         node_id: own,
-        cluster_id: cluster.id,
+        cluster_id: cluster.id.0,
     };
     let (hard_state, entries) = match config.new_cluster {
         true => bootstrap_entries(cluster),
@@ -413,7 +414,7 @@ fn create(
         &metadata,
         &hard_state,
         &entries,
-        disk.wal_options(config, ZEROING_PAUSE),
+        disk.wal_options(&config.directory(), ZEROING_PAUSE),
     )?;
     let mut storage = MemStorage::new();
     append(&mut storage, &entries)?;
@@ -490,7 +491,11 @@ fn append(storage: &mut MemStorage, entries: &[Entry]) -> Result<(), StartError>
         .map_err(|error| StartError::Damaged(format!("the log has a gap: {error}")))
 }
 
-pub(crate) fn with_wal_repair<T>(
+/// Runs an operation on the log. If a crash has torn the last record, it cuts that off and runs the operation again.
+///
+/// # Errors
+/// The error of the operation or of the repair.
+pub fn with_wal_repair<T>(
     disk: &Disk,
     wal_dir: &Path,
     mut run: impl FnMut() -> Result<T, ferrite_wal::Error>,
@@ -545,7 +550,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
     facts.check_versions()?;
     check_roles(config, &engine, &facts, &record)?;
     engine = defragment_at_start(disk, config, engine)?;
-    let options = disk.wal_options(config, ZEROING_PAUSE);
+    let options = disk.wal_options(&config.directory(), ZEROING_PAUSE);
     let (mut wal, mut recovered) = with_wal_repair(disk, &wal_dir, || {
         Wal::open(&wal_dir, &record, options.clone())
     })?;
@@ -568,7 +573,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
             && recovered.hard_state.term == Term::ZERO
             && !knows_history(disk, config)?
         {
-            match incomplete_bootstrap(config, member_id, cluster_id)? {
+            match incomplete_bootstrap(config, member_id, ClusterId(cluster_id))? {
                 Some(cluster) => {
                     let (hard_state, entries) = bootstrap_entries(&cluster);
                     wal.save(Some(&hard_state), &entries, true)?;
@@ -629,7 +634,11 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
     storage.set_hard_state(recovered.hard_state);
     correct_database(config, &engine, &stored, &cluster, progress.term)?;
     let applier = build_applier(config, &engine, member_id, cluster, progress)?;
-    let found = found(identity(cluster_id, member_id), &storage, &applier);
+    let found = found(
+        identity(ClusterId(cluster_id), member_id),
+        &storage,
+        &applier,
+    );
     let history = open_history(disk, config, found)?;
     received::discard_others(&mut wal, &snaps, &record, &applier)?;
     if let Some(forged) = forged {
@@ -642,7 +651,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         disk: disk.clone(),
         wal,
         member_id,
-        cluster_id,
+        cluster_id: ClusterId(cluster_id),
         storage,
         hard_state: recovered.hard_state,
         applier,
@@ -723,7 +732,7 @@ fn defragment_at_start(disk: &Disk, config: &Config, engine: Engine) -> Result<E
 fn incomplete_bootstrap(
     config: &Config,
     member_id: MemberId,
-    cluster_id: u64,
+    cluster_id: ClusterId,
 ) -> Result<Option<Cluster>, StartError> {
     let pairs = parse_initial_cluster(&config.initial_cluster)?;
     let cluster = Cluster::from_initial_cluster(&config.initial_cluster_token, &pairs)?;
@@ -731,7 +740,7 @@ fn incomplete_bootstrap(
 }
 
 /// Returns the membership that etcd 3.5 starts with: that of the `.snap` file and the log. Without that file, the `stored` one stays.
-pub(crate) fn membership_from_log(
+pub fn membership_from_log(
     disk: &Disk,
     config: &Config,
     record: &walpb::Snapshot,

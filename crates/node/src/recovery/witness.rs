@@ -3,6 +3,10 @@
 use std::io::ErrorKind;
 use std::sync::Arc;
 
+use ferrite_datadir::disk::Disk;
+use ferrite_datadir::fault_marker::Marker;
+use ferrite_datadir::history_file::{Found, HistoryFile};
+use ferrite_datadir::witness_file::{self, path};
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::history::{EMPTY_REVISION, History};
 use ferrite_membership::{Cluster, Member};
@@ -14,10 +18,6 @@ use super::error::{StartError, io};
 use super::log_fault::LogFault;
 use super::recover::open_history;
 use crate::config::Config;
-use crate::database::disk::Disk;
-use crate::database::fault_marker::Marker;
-use crate::database::history_file::{Found, HistoryFile};
-use crate::database::witness_file::{self, path};
 
 /// Everything that a witness starts from.
 pub struct RecoveredWitness {
@@ -37,14 +37,17 @@ pub struct RecoveredWitness {
 ///
 /// # Errors
 /// It has that of the other role. An ID never changes its role: a witness has acknowledged entries that it cannot apply.
-pub(crate) fn has_log(disk: &Disk, config: &Config) -> Result<bool, StartError> {
+pub fn has_log(disk: &Disk, config: &Config) -> Result<bool, StartError> {
     let has_wal = Wal::exists_on(&**disk.fs(), &config.wal_dir())?;
-    let (has_file, dir) = (disk.exists(&path(config)), config.data_dir.display());
+    let (has_file, dir) = (
+        disk.exists(&path(&config.directory())),
+        config.data_dir.display(),
+    );
     match config.is_witness {
         true if has_wal => Err(StartError::Config(format!(
             "{dir} is the data directory of a member with data. A witness needs an empty one and a new ID; see docs/start/two-sites.md"
         ))),
-        true => has_file.map_err(io("open", &path(config))),
+        true => has_file.map_err(io("open", &path(&config.directory()))),
         false if !has_wal && matches!(has_file, Ok(true)) => Err(StartError::Config(format!(
             "{dir} is the data directory of a witness. Start it with etcd witness; to give it data, see docs/start/two-sites.md"
         ))),
@@ -53,7 +56,7 @@ pub(crate) fn has_log(disk: &Disk, config: &Config) -> Result<bool, StartError> 
 }
 
 fn lock(disk: &Disk, config: &Config) -> Result<Box<dyn LogFile>, StartError> {
-    let path = path(config).with_extension("lock");
+    let path = path(&config.directory()).with_extension("lock");
     let file = disk
         .fs()
         .open(&path, OpenMode::Create)
@@ -64,23 +67,24 @@ fn lock(disk: &Disk, config: &Config) -> Result<Box<dyn LogFile>, StartError> {
 }
 
 /// Opens the directory of a witness that has run before.
-pub(crate) fn restart(disk: &Disk, config: &Config) -> Result<RecoveredWitness, StartError> {
-    let (lock, marker) = (lock(disk, config)?, Marker::of(disk, config));
+pub fn restart(disk: &Disk, config: &Config) -> Result<RecoveredWitness, StartError> {
+    let (lock, marker) = (lock(disk, config)?, Marker::of(disk, &config.directory()));
     if let Some(reason) = marker.read().map_err(io("read", marker.path()))? {
         return Err(StartError::LogFault(LogFault::decode(reason)));
     }
-    let record = witness_file::read(disk, config).map_err(|error| match error.kind() {
-        ErrorKind::InvalidData => StartError::LogFault(LogFault::Lost(format!(
-            "{} is damaged, so this witness needs a new ID",
-            path(config).display()
-        ))),
-        _ => io("read", &path(config))(error),
-    })?;
+    let record =
+        witness_file::read(disk, &config.directory()).map_err(|error| match error.kind() {
+            ErrorKind::InvalidData => StartError::LogFault(LogFault::Lost(format!(
+                "{} is damaged, so this witness needs a new ID",
+                path(&config.directory()).display()
+            ))),
+            _ => io("read", &path(&config.directory()))(error),
+        })?;
     open(disk, config, lock, record, None)
 }
 
 /// Creates the directory of a witness that bootstraps `cluster`, or joins it.
-pub(crate) fn create(
+pub fn create(
     disk: &Disk,
     config: &Config,
     cluster: &Cluster,
@@ -103,7 +107,7 @@ pub(crate) fn create(
         Record::new(own.member_id, known),
         Some(own.history),
     )?;
-    let marker = Marker::of(disk, config);
+    let marker = Marker::of(disk, &config.directory());
     marker
         .remove()
         .map_err(io("remove the file", marker.path()))?;
@@ -123,7 +127,8 @@ fn open(
 ) -> Result<RecoveredWitness, StartError> {
     record.cluster.max_learners = config.max_learners;
     // After a kill, the last write may exist only in memory.
-    witness_file::reset(disk, config, &record).map_err(io("write", &path(config)))?;
+    witness_file::reset(disk, &config.directory(), &record)
+        .map_err(io("write", &path(&config.directory())))?;
     // etcd would take the directory for an empty one, and run under this ID. It cannot open a directory as its database.
     disk.fs()
         .create_dir_all(&config.database())

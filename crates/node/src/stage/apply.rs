@@ -18,6 +18,10 @@ use std::time::{Duration, Instant};
 use ferrite_apply::{
     Alarms, Applied, AppliedPosition, Applier, ApplyError, Effect, Response, StateError,
 };
+use ferrite_datadir::engine::DatabaseView;
+use ferrite_datadir::history_file::HistoryFile;
+use ferrite_datadir::metadata::DatabaseMetadata;
+use ferrite_datadir::version;
 use ferrite_failpoints::failpoint;
 use ferrite_injected_bugs::{injected_bug, invariant, rare_branch};
 use ferrite_membership::version_policy::STORAGE_VERSION_SINCE;
@@ -34,18 +38,13 @@ use super::compaction;
 use super::pacer::Pacer;
 use super::raft::{ApplyJob, Input as RaftInput};
 use crate::channel::mailbox::ReplyBatch;
-use crate::database::engine::DatabaseView;
-use crate::database::history_file::HistoryFile;
-use crate::database::metadata::DatabaseMetadata;
 use crate::pacing::constants::PUT_RUN_MAX;
 use crate::state::leases::LeaseChange;
 use crate::state::publisher::Publisher;
-use crate::state::version;
 use crate::state::watch_hub::{WatchChange, WatchHub};
 use crate::state::{Event, ProposalResult};
-use repair::RepairState;
-
 pub use repair::Order;
+use repair::RepairState;
 
 /// The first byte of a put: the key of the field `put`. Members encode fields in the order of their numbers, and the header has a
 /// higher one.
@@ -803,7 +802,7 @@ impl ApplyStage {
         let before = self.applier.cluster();
         let cluster = Cluster {
             max_learners: before.max_learners,
-            ..found.cluster(before.id)
+            ..found.cluster(before.id.0)
         };
         let (state, members) = (&self.publisher.state, Arc::new(cluster.clone()));
         if self.has_skipped_entries() {

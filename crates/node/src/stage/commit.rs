@@ -4,7 +4,7 @@
 //! the log, then releases the old part of the log (see "What a crash leaves" in ARCHITECTURE.md). All file operations
 //! use the member's [`Disk`]. After an error the stage must not be used again.
 //!
-//! A defragmentation ([`crate::database::defrag`]) runs in batches between the commits.
+//! A defragmentation ([`ferrite_datadir::defrag`]) runs in batches between the commits.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,23 +12,21 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ferrite_apply::AppliedPosition;
 use ferrite_bolt::CommitStats;
+use ferrite_datadir::DatabaseOptions;
+use ferrite_datadir::defrag::{Defrag, DefragError};
+use ferrite_datadir::disk::Disk;
+use ferrite_datadir::engine::{DatabaseView, Engine};
+use ferrite_datadir::files::DatabaseFiles;
+use ferrite_datadir::replay::{Replay, ReplayError};
 use ferrite_failpoints::failpoint;
 use ferrite_injected_bugs::{injected_bug, invariant, rare_branch};
 use ferrite_membership::{Cluster, v2store};
 use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_mvcc::{Backend, Batch, FileView as _};
-use ferrite_proto::LogIndex;
 use ferrite_proto::raftpb::{ConfState, Snapshot, SnapshotMetadata};
-use ferrite_proto::walpb;
+use ferrite_proto::{LogIndex, walpb};
 use ferrite_wal::snap::SnapDir;
 use parking_lot::Mutex;
-
-use crate::config::DatabaseOptions;
-use crate::database::defrag::{Defrag, DefragError};
-use crate::database::disk::Disk;
-use crate::database::engine::{DatabaseView, Engine};
-use crate::database::replay::{Replay, ReplayError};
-use crate::files::DatabaseFiles;
 
 /// Changes to commit, and the position that they bring the file to.
 pub struct CommitJob {

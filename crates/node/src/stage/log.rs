@@ -6,17 +6,16 @@
 
 use std::collections::VecDeque;
 
+use ferrite_datadir::fault_marker::Marker;
 use ferrite_failpoints::failpoint;
 use ferrite_injected_bugs::{injected_bug, invariant, rare_branch};
 use ferrite_proto::raftpb::{HardState, Message, Snapshot};
-use ferrite_proto::walpb;
-use ferrite_proto::{LogIndex, MemberId};
+use ferrite_proto::{LogIndex, MemberId, walpb};
 use ferrite_wal::snap::SnapDir;
 use ferrite_wal::{Error, Wal};
 
 use super::invariants;
 use super::raft::{PersistJob, Persisted};
-use crate::database::fault_marker::Marker;
 
 /// Inputs of the stage.
 #[derive(Debug)]

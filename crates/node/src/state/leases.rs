@@ -369,8 +369,8 @@ impl LeaseManager {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::database::disk::Disk;
     use crate::state::status::Leadership;
+    use ferrite_datadir::disk::Disk;
 
     #[test]
     fn a_leader_that_has_skipped_entries_answers_for_no_lease_until_its_next_term() {

@@ -5,13 +5,11 @@ pub mod commit_times;
 pub mod ids;
 pub mod leader_check;
 pub mod leases;
-pub mod progress;
 pub mod publisher;
 pub mod repair;
 pub(crate) mod revocations;
 pub mod status;
 pub mod tokens;
-pub mod version;
 pub mod wait;
 pub mod watch_hub;
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ferrite_apply::Alarms;
+use ferrite_datadir::version::major_minor;
 use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::{Change, Cluster};
 use ferrite_metrics::{Metrics, Operation};
@@ -25,7 +26,6 @@ use crate::stage::raft::Input;
 use crate::state::ReadWaiter;
 use crate::state::ids::hex;
 use crate::state::leases::LeaseChange;
-use crate::state::version::major_minor;
 
 /// Sets the metric of the cluster version.
 pub(crate) fn set_version_metric(metrics: &Metrics, cluster: &Cluster) {
@@ -277,7 +277,7 @@ impl ApplyThread {
 }
 
 /// Connects to exactly the other members of `cluster`.
-pub(crate) fn replace_peers(transport: &Transport, cluster: &Cluster) {
+pub fn replace_peers(transport: &Transport, cluster: &Cluster) {
     for id in transport.peer_ids() {
         if !cluster.members.contains_key(&id) {
             transport.remove_peer(id);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use ferrite_datadir::engine::Engine;
 use ferrite_metrics::Metrics;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
@@ -10,8 +11,6 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::wal::SyncTimer;
 use crate::channel::queue::Queue;
 use crate::config::Config;
-use crate::database::engine::Engine;
-
 use crate::memory::{Share, Usage};
 use crate::recovery::assemble::Stages;
 use crate::stage::apply::Input as ApplyInput;

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use ferrite_datadir::fault_marker::Marker;
 use ferrite_failpoints::failpoint;
 use ferrite_peer::{Transport, go_duration};
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
-use ferrite_raft::StateRole;
-use ferrite_raft::Storage as _;
+use ferrite_raft::{StateRole, Storage as _};
 use ferrite_witness::Reporter;
 
 use super::heartbeats::HeartbeatMonitor;
@@ -19,7 +19,6 @@ use super::refusals::Refusals;
 use crate::channel::mailbox::ReplyBatch;
 use crate::channel::shared_stage::Worker;
 use crate::config::Config;
-use crate::database::fault_marker::Marker;
 use crate::error::Error;
 use crate::recovery::assemble::READ_RETRY_MS;
 use crate::recovery::log_fault;
@@ -116,7 +115,7 @@ fn log_failed_trial() {
 }
 
 /// Logs when writes begin or cease to have one copy.
-pub(crate) fn log_copies(had_one_copy: bool, has_one_copy: bool) {
+pub fn log_copies(had_one_copy: bool, has_one_copy: bool) {
     match (had_one_copy, has_one_copy) {
         (false, true) => tracing::warn!(
             "writes have one copy: the witness acknowledges them until the other member has caught up"

@@ -3,8 +3,9 @@
 use std::io::{self, Read, Write};
 use std::time::Instant;
 
+use ferrite_datadir::progress::Progress;
+
 use crate::stage::pacer::{Pacer, Work};
-use crate::state::progress::Progress;
 
 /// A writer that pauses before each write, for the time that its caller took to produce the bytes.
 pub struct PacedWriter<W> {

@@ -37,15 +37,21 @@ async fn start(config: &Config) -> Running {
     let on_disk = config.clone();
     // Recovery waits for the lock of the database until the previous run has closed it.
     let recovered = tokio::task::spawn_blocking(move || {
-        let disk = ferrite_node::database::disk::Disk::real();
+        let disk = ferrite_datadir::disk::Disk::real();
         ferrite_node::recovery::directories::create(&disk, &on_disk).expect("folders");
         recover::recover_on(&disk, &on_disk, None).expect("a member")
     });
     let recovered = recovered.await.expect("no panic");
     let on_fatal = OnFatal::new(|reason| panic!("{reason}"));
     let runtime = tokio::runtime::Handle::current();
-    let (node, events) =
-        Node::start(config.clone(), recovered, &[runtime], on_fatal).expect("a node");
+    let (node, events) = Node::start(
+        config.clone(),
+        recovered,
+        std::sync::Arc::new(Alone),
+        &[runtime],
+        on_fatal,
+    )
+    .expect("a node");
     let watch = tokio::spawn(tasks::run_event_loop(node.clone(), events, || {}));
     tokio::spawn(ferrite_node::background::leases::run_expiry(node.clone()));
     tasks::advance_first_election(&node).await;
@@ -160,11 +166,11 @@ async fn a_data_directory_of_a_newer_version_is_refused_by_name() {
             .expect("a value");
         tx.commit().expect("a commit");
     };
-    let refused =
-        || match recover::recover_on(&ferrite_node::database::disk::Disk::real(), &config, None) {
-            Ok(_) => String::new(),
-            Err(error) => error.to_string(),
-        };
+    let refused = || match recover::recover_on(&ferrite_datadir::disk::Disk::real(), &config, None)
+    {
+        Ok(_) => String::new(),
+        Err(error) => error.to_string(),
+    };
     set("meta", "storageVersion", "3.8.0");
     let text = refused();
     assert!(
@@ -362,4 +368,19 @@ async fn versions_are_checked_every_four_seconds() {
     let expected = Duration::from_millis(3_500)..Duration::from_secs(8);
     assert!(expected.contains(&apart), "{apart:?}");
     stop(running).await;
+}
+
+/// The gatekeeper of a member that no other one calls.
+struct Alone;
+
+impl ferrite_node::handle::sender_check::Gatekeeper for Alone {
+    fn gate(&self) -> std::sync::Arc<ferrite_lifecycle::gate::Gate> {
+        std::sync::Arc::default()
+    }
+
+    fn note_caller(&self, _urls: &str) {}
+
+    fn believes_removal(&self, _by: ferrite_proto::MemberId) -> bool {
+        true
+    }
 }

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use ferrite_datadir::disk::Disk;
 use ferrite_node::Config;
-use ferrite_node::database::disk::Disk;
 use ferrite_node::recovery::recover;
 use ferrite_proto::LogIndex;
 use ferrite_raft::Storage as _;

@@ -5,12 +5,12 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
+use ferrite_datadir::DatabaseOptions;
+use ferrite_datadir::defrag::{self, Defrag};
+use ferrite_datadir::disk::Disk;
+use ferrite_datadir::engine::Engine;
 use ferrite_mvcc::schema::Bucket;
 use ferrite_mvcc::{Backend, Batch, FileView as _};
-use ferrite_node::config::DatabaseOptions;
-use ferrite_node::database::defrag::{self, Defrag};
-use ferrite_node::database::disk::Disk;
-use ferrite_node::database::engine::Engine;
 use ferrite_wal::fs::Fs as _;
 use ferrite_wal::memfs::MemFs;
 

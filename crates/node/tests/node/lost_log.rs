@@ -4,11 +4,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ferrite_apply::{Effect, StateError};
+use ferrite_datadir::disk::Disk;
+use ferrite_datadir::fault_marker::Marker;
 use ferrite_lifecycle::history::History;
-use ferrite_membership::{Cluster, Member};
+use ferrite_membership::{Cluster, ClusterId, Member};
 use ferrite_mvcc::schema::Bucket;
-use ferrite_node::database::disk::Disk;
-use ferrite_node::database::fault_marker::Marker;
 use ferrite_node::recovery::recover::{Recovered, check_first_start, recover_on};
 use ferrite_node::{Config, RemoteCluster, StartError};
 use ferrite_proto::raftpb::{Entry, HardState};
@@ -142,7 +142,7 @@ fn a_failed_rename_of_the_history_file_does_not_prevent_the_marker() {
         mark: Some(7),
         parent_mark: None,
     });
-    let marker = Marker::of_running(&disk, &config(), &member.history);
+    let marker = Marker::of_running(&disk, &config().directory(), &member.history);
     marker
         .write("entries are missing")
         .expect("the same data directory");
@@ -152,7 +152,7 @@ fn a_failed_rename_of_the_history_file_does_not_prevent_the_marker() {
 fn a_marked_data_directory_starts_only_as_a_new_cluster() {
     let disk = disk();
     drop(recover_on(&disk, &config(), None).expect("a new member"));
-    let marker = Marker::of(&disk, &config());
+    let marker = Marker::of(&disk, &config().directory());
     assert_eq!(marker.read().expect("a disk"), None);
     marker.write("entries are missing").expect("a disk");
     let error = refused(recover_on(&disk, &config(), None));
@@ -182,7 +182,7 @@ fn a_member_joins_with_an_empty_directory_only_if_it_has_not_been_started() {
     };
     let remote = |client_urls: &[&str]| RemoteCluster {
         cluster: Cluster::from_members(
-            7,
+            ClusterId(7),
             [
                 member(MemberId(10), 2, client_urls),
                 member(MemberId(11), 3, &["http://127.0.0.1:4"]),

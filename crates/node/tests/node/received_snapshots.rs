@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use ferrite_datadir::disk::Disk;
+use ferrite_datadir::incoming::Incoming;
 use ferrite_fixtures as fixtures;
 use ferrite_mvcc::Backend;
 use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_node::Config;
-use ferrite_node::database::disk::Disk;
-use ferrite_node::database::incoming::Incoming;
 use ferrite_node::recovery::assemble::assemble;
 use ferrite_node::recovery::recover::recover_on;
 use ferrite_node::stage::log::{Input, LogStage};
@@ -20,8 +20,7 @@ use ferrite_node::stage::{apply, commit, raft};
 use ferrite_peer::SnapshotCheck as _;
 use ferrite_proto::etcdserverpb::{InternalRaftRequest, Metadata};
 use ferrite_proto::raftpb::{ConfState, HardState, Message, MessageType, Snapshot};
-use ferrite_proto::walpb;
-use ferrite_proto::{LogIndex, MemberId, Term};
+use ferrite_proto::{LogIndex, MemberId, Term, walpb};
 use ferrite_wal::fs::{Fs as _, OpenMode};
 use ferrite_wal::memfs::MemFs;
 use ferrite_wal::snap::snap_db_name;
@@ -97,7 +96,7 @@ fn behind_record(fs: &MemFs, disk: &Disk) -> Option<Recovered> {
         Wal::open(
             &dir,
             &record(),
-            disk.wal_options(&config(), std::time::Duration::ZERO),
+            disk.wal_options(&config().directory(), std::time::Duration::ZERO),
         )
     };
     let opened = match open() {
@@ -125,7 +124,7 @@ fn a_snapshot_is_durable_before_its_record_and_both_before_it_is_acknowledged() 
             let wal = Wal::create(
                 &config().wal_dir(),
                 &metadata,
-                disk.wal_options(&config(), std::time::Duration::ZERO),
+                disk.wal_options(&config().directory(), std::time::Duration::ZERO),
             );
             let snaps = disk.snap_dir(&config().snap_dir());
             let mut stage = LogStage::new(
@@ -166,7 +165,7 @@ fn a_snapshot_is_durable_before_its_record_and_both_before_it_is_acknowledged() 
 fn the_only_snap_file_stays_until_the_next_one_has_its_record() {
     for operations in 0..OPERATIONS_MAX {
         let ((fs, disk), dir) = (disk(operations), config().wal_dir());
-        let options = disk.wal_options(&config(), std::time::Duration::ZERO);
+        let options = disk.wal_options(&config().directory(), std::time::Duration::ZERO);
         let wal = Wal::create(&dir, &Metadata::default(), options).expect("a log");
         let snaps = disk.snap_dir(&config().snap_dir());
         let mut stage =
@@ -201,7 +200,7 @@ fn the_only_snap_file_stays_until_the_next_one_has_its_record() {
 fn no_part_of_a_log_has_the_entries_after_a_snapshot_that_does_not_count() {
     let (fs, disk) = disk(1);
     let dir = config().wal_dir();
-    let options = disk.wal_options(&config(), std::time::Duration::ZERO);
+    let options = disk.wal_options(&config().directory(), std::time::Duration::ZERO);
     let wal = Wal::create(&dir, &Metadata::default(), options).expect("a log");
     let snaps = disk.snap_dir(&config().snap_dir());
     let mut stage = LogStage::new(wal, snaps, MemberId(1), 0, LogIndex::ZERO);
@@ -226,7 +225,7 @@ fn no_part_of_a_log_has_the_entries_after_a_snapshot_that_does_not_count() {
 }
 
 /// Creates a database that has applied all entries up to `index`.
-fn database(disk: &Disk, path: &Path, index: LogIndex) -> ferrite_node::database::engine::Engine {
+fn database(disk: &Disk, path: &Path, index: LogIndex) -> ferrite_datadir::engine::Engine {
     let engine = disk
         .open_database(
             path,
@@ -345,7 +344,7 @@ fn a_transfer_leaves_the_other_index_files_alone_until_it_is_accepted() {
             snapshot: Some(fixtures::snapshot(INDEX, TERM, None, "")),
             ..Message::default()
         };
-        let mut source = ferrite_node::database::snapshot::source(message, &view, takes_index);
+        let mut source = ferrite_datadir::snapshot::source(message, &view, takes_index);
         let mut body = Vec::new();
         source.read.read_to_end(&mut body).expect("a body");
         let rewrite = files.index().with_extension("tmp");
@@ -354,7 +353,12 @@ fn a_transfer_leaves_the_other_index_files_alone_until_it_is_accepted() {
         let count_files = || fs.list(&config.snap_dir()).expect("a folder").len();
         let before = count_files();
         let receive = || {
-            let mut check = Box::new(Incoming::new(&disk, &config, MemberId(1), &source.message));
+            let mut check = Box::new(Incoming::new(
+                &disk,
+                &config.directory(),
+                MemberId(1),
+                &source.message,
+            ));
             let start = check.inspect(&body).expect("sound pages");
             (check, &body[start..])
         };

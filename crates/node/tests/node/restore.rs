@@ -1,9 +1,9 @@
 //! Restores the store from a real file that is large enough for several batches of the thread that reads ahead.
 
+use ferrite_datadir::DatabaseOptions;
+use ferrite_datadir::engine::Engine;
 use ferrite_mvcc::schema::{Bucket, BucketKey, Revision};
 use ferrite_mvcc::{Backend, Error, NoLeases, RangeOptions, RestoreOptions, Store};
-use ferrite_node::config::DatabaseOptions;
-use ferrite_node::database::engine::Engine;
 use ferrite_proto::mvccpb::KeyValue;
 use prost::Message as _;
 

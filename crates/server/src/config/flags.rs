@@ -383,7 +383,7 @@ pub const FLAGS: &[Flag] = &[
         Kind::Text,
         "etcd-cluster",
         CLUSTERING,
-        "Part of the cluster ID: gives clusters with the same members different IDs.",
+        "Part of the cluster ID: gives clusters with the same members different IDs. With --join, a member does not enter a cluster whose voters have another token.",
     ),
     flag(
         "advertise-client-urls",

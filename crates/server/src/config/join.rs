@@ -9,7 +9,7 @@ use super::values::Values;
 
 /// The port of a name without one, if this member advertises none.
 const PEER_PORT: u16 = 2380;
-const NO_ADDRESS: &str = "--join names no address. With --config-file, it must be in that file";
+const NO_ADDRESS: &str = "--join names no address: the flag or ETCD_JOIN is empty. With --config-file, it must be in that file";
 
 /// Whether the member has `--join`.
 pub(super) fn is_on(values: &Values) -> bool {
@@ -27,6 +27,27 @@ pub(super) fn name(values: &Values) -> String {
     }
 }
 
+/// Refuses an empty `--join`. This comes before the checks of the flags whose defaults it changes.
+pub(super) fn check_empty(values: &Values) -> Result<(), String> {
+    if is_on(values) {
+        return Ok(());
+    }
+    // An empty variable in a script must not make each machine bootstrap alone.
+    let is_meant = ferrite_cli::environment::variables()
+        .into_iter()
+        .any(|(name, _)| name == "ETCD_JOIN")
+        || std::env::args_os().any(|it| {
+            it.to_string_lossy()
+                .split('=')
+                .next()
+                .is_some_and(|it| ["-join", "--join"].contains(&it))
+        });
+    match values.is_set("join") || (is_meant && !values.is_set("initial-cluster")) {
+        true => Err(NO_ADDRESS.into()),
+        false => Ok(()),
+    }
+}
+
 /// Reads the flags of a member with these advertised peer URLs.
 pub(super) fn read(
     values: &Values,
@@ -39,20 +60,7 @@ pub(super) fn read(
         if values.is_set("cluster-size") || values.bool("auto-init") {
             warnings.push("--cluster-size and --auto-init have no effect without --join".into());
         }
-        // An empty variable in a script must not make each machine bootstrap alone.
-        let is_meant = ferrite_cli::environment::variables()
-            .into_iter()
-            .any(|(name, _)| name == "ETCD_JOIN")
-            || std::env::args_os().any(|it| {
-                it.to_string_lossy()
-                    .split('=')
-                    .next()
-                    .is_some_and(|it| ["-join", "--join"].contains(&it))
-            });
-        return match values.is_set("join") || (is_meant && !values.is_set("initial-cluster")) {
-            true => Err(NO_ADDRESS.into()),
-            false => Ok(None),
-        };
+        return Ok(None);
     }
     if let Some(flag) = ["discovery-srv", "discovery-token"]
         .into_iter()
@@ -85,14 +93,7 @@ pub(super) fn read(
             "--join needs an address that other members reach, and not {url}; set --initial-advertise-peer-urls"
         ));
     }
-    let items = values.list("join");
-    let texts = items
-        .iter()
-        .flat_map(|item| item.split([',', ' ', '\t', '\r', '\n']))
-        .filter(|text| !text.is_empty());
-    let seeds = texts
-        .map(|text| seed(text, own_urls.first()))
-        .collect::<Result<Vec<_>, _>>()?;
+    let seeds = seeds(values, own_urls)?;
     if seeds.is_empty() {
         return Err(NO_ADDRESS.into());
     }
@@ -117,6 +118,16 @@ pub(super) fn read(
     }))
 }
 
+/// The items of `--join`.
+pub(super) fn seeds(values: &Values, own_urls: &[Url]) -> Result<Vec<Seed>, String> {
+    let items = values.list("join");
+    let texts = items
+        .iter()
+        .flat_map(|item| item.split([',', ' ', '\t', '\r', '\n']))
+        .filter(|text| !text.is_empty());
+    texts.map(|text| seed(text, own_urls.first())).collect()
+}
+
 /// Completes an item of `--join` by the scheme and the port of the member's own URL.
 fn seed(text: &str, own: Option<&Url>) -> Result<Seed, String> {
     let scheme = if own.is_some_and(Url::is_encrypted) {
@@ -131,6 +142,8 @@ fn seed(text: &str, own: Option<&Url>) -> Result<Seed, String> {
         true => text.trim_end_matches('/').to_owned(),
         false => format!("{scheme}://{text}"),
     };
+    // A variable that is not set leaves the colon without a port.
+    let url = url.strip_suffix(':').unwrap_or(&url);
     let parse = |url: &str, may_have_srv| {
         let url = urls::parse(url)
             .ok()
@@ -140,7 +153,7 @@ fn seed(text: &str, own: Option<&Url>) -> Result<Seed, String> {
         (is_plain && ferrite_peer::PeerUrl::parse(&url).is_ok())
             .then_some(Seed { url, may_have_srv })
     };
-    (parse(&url, false).or_else(|| parse(&format!("{url}:{port}"), true))).ok_or_else(|| {
+    (parse(url, false).or_else(|| parse(&format!("{url}:{port}"), true))).ok_or_else(|| {
         format!("--join takes peer URLs, host:port or names, separated by commas, and not {text:?}")
     })
 }
@@ -154,6 +167,8 @@ mod tests {
         let own = urls::parse("https://a:7").expect("a URL");
         for (text, url, may_have_srv) in [
             ("etcd.internal", "https://etcd.internal:7", true),
+            ("b:", "https://b:7", true),
+            ("http://b:/", "http://b:7", true),
             ("b:1", "https://b:1", false),
             ("[::1]:1", "https://[::1]:1", false),
             ("HTTP://b:1/", "http://b:1", false),

@@ -14,6 +14,7 @@ mod join;
 pub mod limits_file;
 pub mod listeners;
 pub mod log;
+mod own_address;
 pub mod processors;
 pub mod proxy_flags;
 pub mod spans;
@@ -156,6 +157,7 @@ pub fn read(
     let max_learners = values.signed("max-learners");
     let max_learners = usize::try_from(max_learners)
         .map_err(|_| format!("--max-learners must be 0 or more (set to {max_learners})"))?;
+    join::check_empty(values)?;
     let mut urls = Addresses::read(values, &mut warnings)?;
     check_cluster_state(values)?;
     check_election_timeout(values)?;
@@ -171,6 +173,11 @@ pub fn read(
     let features = values.features("feature-gates");
     check_features(values, &features, &mut warnings)?;
     let discovery = discovery::Settings::read(values)?;
+    let peer_urls = urls.peer.clone();
+    let default_host = || match join::is_on(values) {
+        true => own_address::choose(values, &data_dir(values), &peer_urls, default_host()),
+        false => default_host(),
+    };
     let advertised = advertise_default_host(
         [
             (&mut urls.peer, &urls.listen_peer),
@@ -277,11 +284,19 @@ impl Addresses {
         let mut peer_urls = values.urls("initial-advertise-peer-urls");
         // With `--join`, all machines have the same flags. So a member advertises where it listens.
         for (flag, advertised, listened) in [
-            ("advertise-client-urls", &mut client_urls, &listen_client),
-            ("initial-advertise-peer-urls", &mut peer_urls, &listen_peer),
+            (
+                "advertise-client-urls",
+                &mut client_urls,
+                "listen-client-urls",
+            ),
+            (
+                "initial-advertise-peer-urls",
+                &mut peer_urls,
+                "listen-peer-urls",
+            ),
         ] {
             if join::is_on(values) && !values.is_set(flag) {
-                *advertised = listened.first().into_iter().cloned().collect();
+                *advertised = Vec::from_iter(own_address::first_reachable(values, listened));
             }
         }
         if client_urls.is_empty() && !listen_client.is_empty() && !values.is_witness {
@@ -457,11 +472,6 @@ fn node_config(
     features: &Features,
     memory_limit: Option<u64>,
 ) -> Result<NodeConfig, ConfigError> {
-    let name = values.text("name");
-    let data_dir = match values.text("data-dir") {
-        "" => format!("{name}.etcd"),
-        dir => dir.to_owned(),
-    };
     let tick_ms = values.unsigned("heartbeat-interval");
     let election_ms = values.unsigned("election-timeout");
     let batch_interval = match values.duration("backend-batch-interval") {
@@ -474,7 +484,7 @@ fn node_config(
     };
     let size = |name: &str| usize::try_from(values.unsigned(name)).unwrap_or(usize::MAX);
     Ok(NodeConfig {
-        data_dir: PathBuf::from(data_dir),
+        data_dir: data_dir(values),
         wal_dir: Some(values.text("wal-dir"))
             .filter(|dir| !dir.is_empty())
             .map(PathBuf::from),
@@ -512,7 +522,6 @@ fn node_config(
         token_ttl: Duration::from_secs(or("auth-token-ttl", TOKEN_TTL_SECONDS)),
         warn_apply: values.duration("warning-apply-duration"),
         dialer: Dialer::default(),
-        presence: Default::default(),
         maintenance: maintenance_config(values, features)?,
         metrics: Default::default(),
         name: join::name(values),
@@ -520,6 +529,13 @@ fn node_config(
         is_witness: values.is_witness,
         leader_priority: values.unsigned("leader-priority"),
     })
+}
+
+fn data_dir(values: &Values) -> std::path::PathBuf {
+    match values.text("data-dir") {
+        "" => format!("{}.etcd", values.text("name")).into(),
+        dir => dir.into(),
+    }
 }
 
 /// Returns the first advertised address that other machines can reach.
@@ -555,7 +571,13 @@ fn advertise_default_host(
 ) -> std::io::Result<Option<IpAddr>> {
     let mut used = None;
     for ((advertised, listened), default) in sides.into_iter().zip(ADVERTISED_DEFAULTS) {
-        let everywhere = listened.first().and_then(Url::host_port);
+        let is_listened = |url: &&Url| joins && listened.contains(url);
+        let first = advertised
+            .first()
+            .filter(is_listened)
+            .or(listened.first())
+            .cloned();
+        let everywhere = first.as_ref().and_then(Url::host_port);
         let (Some(("0.0.0.0", port)), [url]) = (everywhere, &mut advertised[..]) else {
             continue;
         };

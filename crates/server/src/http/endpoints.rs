@@ -21,6 +21,7 @@ use ferrite_proto::etcdserverpb::{
     LeaseTimeToLiveResponse, RangeRequest, ResponseHeader,
 };
 use ferrite_proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
+use ferrite_supervisor::Supervisor;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::ext::ReasonPhrase;
@@ -211,6 +212,7 @@ pub fn percent_decode(text: &str) -> Option<String> {
 
 /// Handles a request on the client port.
 pub async fn serve_client(
+    supervisor: &Supervisor,
     node: &Node,
     method: &Method,
     path: &str,
@@ -219,12 +221,13 @@ pub async fn serve_client(
     if path == "/version" {
         return reject_non_get(method).unwrap_or_else(|| version(node, ETCD_VERSION));
     }
-    let probed = serve_probe(node, method, path, query).await;
+    let probed = serve_probe(supervisor, node, method, path, query).await;
     probed.unwrap_or_else(not_found)
 }
 
 /// Serves health and readiness checks on the client port and on metrics-only listeners.
 pub async fn serve_probe(
+    supervisor: &Supervisor,
     node: &Node,
     method: &Method,
     path: &str,
@@ -260,7 +263,7 @@ pub async fn serve_probe(
                 let wanted = single.as_ref().map_or(checks, std::slice::from_ref);
                 let response = run_health_checks(node, kind, wanted, query).await;
                 return Some(match path {
-                    "/readyz" => with_waits(node.config(), response),
+                    "/readyz" => with_waits(supervisor, response),
                     _ => response,
                 });
             }
@@ -270,12 +273,14 @@ pub async fn serve_probe(
 }
 
 /// Puts a line for each wait of the member before the body of a response. The status stays.
-pub fn with_waits(config: &ferrite_node::Config, response: Response<Bytes>) -> Response<Bytes> {
+pub fn with_waits(supervisor: &Supervisor, response: Response<Bytes>) -> Response<Bytes> {
     let mut lines = String::new();
-    for wait in config.presence.waits() {
+    for wait in supervisor.view().waits {
         lines.push_str(&format!(
             "[!]{} waits: {}; way out: {}\n",
-            wait.state, wait.reason, wait.way_out
+            wait.state.as_str(),
+            wait.reason,
+            wait.way_out
         ));
     }
     response.map(|body| [lines.as_bytes(), &body].concat().into())

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ferrite_node::Node;
+use ferrite_supervisor::Supervisor;
 
 use crate::config::http::HttpSettings;
 use crate::grpc::router::Services;
@@ -24,6 +25,8 @@ pub mod witness;
 /// State that the HTTP endpoints share.
 #[derive(Clone)]
 pub struct HttpContext {
+    /// The owner of the member's lifecycle.
+    pub supervisor: Supervisor,
     /// The member.
     pub node: Node,
     /// Which hosts and origins are allowed, and which endpoints are enabled.

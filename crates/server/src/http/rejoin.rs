@@ -1,17 +1,16 @@
 //! The peer routes by which members learn about each other, pass orders on, and give an ID to one without a log.
 
 use ferrite_lifecycle::answer::{self, Answer};
+use ferrite_lifecycle::observation::Observation;
 use ferrite_membership::members_json;
-use ferrite_node::lifecycle::callers::{CONFIRM_PATH, confirm, confirmation};
-use ferrite_node::lifecycle::join;
-use ferrite_node::lifecycle::observation::Observation;
-use ferrite_node::lifecycle::orders::{self, ORDER_PATH, OrderError, Relayed};
-use ferrite_node::lifecycle::questions::{
-    CLUSTER_HEADER, Denial, JOINER_HEADER, REJOIN_PATH, STATEMENT_PATH,
-};
-use ferrite_node::lifecycle::rejoin::{self, RejoinError};
 use ferrite_node::{Config, Node, hex};
 use ferrite_peer::{Body, full_body};
+use ferrite_supervisor::Supervisor;
+use ferrite_supervisor::callers::{self, CONFIRM_PATH, confirm, confirmation};
+use ferrite_supervisor::observation::observe;
+use ferrite_supervisor::orders::{self, ORDER_PATH, OrderError, Relayed};
+use ferrite_supervisor::questions::{CLUSTER_HEADER, REJOIN_PATH, STATEMENT_PATH};
+use ferrite_supervisor::running::Process;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
@@ -28,20 +27,25 @@ pub fn serves(path: &str) -> bool {
 }
 
 /// Answers one request.
-pub async fn serve(node: &Node, request: Request<Incoming>) -> Response<Body> {
+pub async fn serve(
+    supervisor: &Supervisor,
+    node: &Node,
+    request: Request<Incoming>,
+) -> Response<Body> {
     let (parts, body) = request.into_parts();
     let is_own_cluster =
         (parts.headers.get(CLUSTER_HEADER)).is_some_and(|id| *id == hex(node.cluster_id()));
     let served = match (parts.method, parts.uri.path()) {
         (Method::GET, STATEMENT_PATH) => {
-            statement(node.config(), &Observation::of(node), &parts.headers).map(full_body)
+            statement(supervisor, &observe(node), &parts.headers).map(full_body)
         }
-        (Method::GET, CONFIRM_PATH) => Err((
-            confirmation(&node.config().presence, &parts.headers),
-            String::new(),
-        )),
-        (Method::POST, ORDER_PATH) => take_order(node, &parts.headers, body).await,
-        (Method::POST, REJOIN_PATH) if is_own_cluster => replace_member(node, body).await,
+        (Method::GET, CONFIRM_PATH) => {
+            Err((confirmation(supervisor, &parts.headers), String::new()))
+        }
+        (Method::POST, ORDER_PATH) => take_order(supervisor, node, &parts.headers, body).await,
+        (Method::POST, REJOIN_PATH) if is_own_cluster => {
+            replace_member(supervisor, node, body).await
+        }
         (Method::POST, REJOIN_PATH) => Err((
             StatusCode::PRECONDITION_FAILED,
             "cluster ID mismatch".to_owned(),
@@ -84,17 +88,15 @@ pub(super) async fn read_json<T: DeserializeOwned>(body: Incoming) -> Result<T, 
         .map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))
 }
 
-async fn replace_member(node: &Node, body: Incoming) -> Result<Body, Refusal> {
+async fn replace_member(
+    supervisor: &Supervisor,
+    node: &Node,
+    body: Incoming,
+) -> Result<Body, Refusal> {
     let request: answer::Request = read_json(body).await?;
-    let served = match request.joins && node.config().join.is_some() {
-        true => join::task::serve(node, &request).await,
-        false => rejoin::serve(node, &request)
-            .await
-            .map_err(|error| match error {
-                RejoinError::Refused(refusal) => refusal.into(),
-                error => Denial::temporary(error),
-            }),
-    };
+    let served = supervisor
+        .give_id(&Process::of_member(supervisor, node), request)
+        .await;
     served.map_err(|denial| (denial.status, denial.reason))?;
     Ok(full_body(members_json(
         node.published().cluster().members.values(),
@@ -103,19 +105,13 @@ async fn replace_member(node: &Node, body: Incoming) -> Result<Body, Refusal> {
 
 /// The statement of a running member, for a request with these headers.
 pub(super) fn statement(
-    config: &Config,
+    supervisor: &Supervisor,
     seen: &Observation,
     headers: &HeaderMap,
 ) -> Result<String, Refusal> {
-    if let Some(urls) = headers
-        .get(JOINER_HEADER)
-        .and_then(|urls| urls.to_str().ok())
-    {
-        config
-            .presence
-            .note_caller(urls.rsplit(' ').next().unwrap_or(urls));
-    }
-    serde_json::to_string(&Answer::Running(Box::new(seen.statement(config)))).map_err(unavailable)
+    callers::note(supervisor, headers);
+    serde_json::to_string(&Answer::Running(Box::new(supervisor.statement(seen))))
+        .map_err(unavailable)
 }
 
 /// Reads an order, and has its sender confirm it.
@@ -132,9 +128,14 @@ pub(super) async fn read_order(
         .map_err(|error| (StatusCode::FORBIDDEN, error.to_string()))
 }
 
-async fn take_order(node: &Node, headers: &HeaderMap, body: Incoming) -> Result<Body, Refusal> {
-    let relayed = read_order(node.config(), &Observation::of(node), headers, body).await?;
-    match orders::serve(node, relayed).await {
+async fn take_order(
+    supervisor: &Supervisor,
+    node: &Node,
+    headers: &HeaderMap,
+    body: Incoming,
+) -> Result<Body, Refusal> {
+    let relayed = read_order(node.config(), &observe(node), headers, body).await?;
+    match orders::serve(supervisor, node, relayed).await {
         Ok(()) => Ok(full_body("")),
         Err(OrderError::Refused(reason)) => Err((StatusCode::CONFLICT, reason)),
         Err(error) => Err(unavailable(error)),

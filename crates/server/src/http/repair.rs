@@ -1,14 +1,14 @@
 //! The requests of a member that repairs its database. They arrive on the peer port.
 
 use ferrite_node::Node;
-use ferrite_node::lifecycle::callers;
-use ferrite_node::lifecycle::observation::Observation;
-use ferrite_node::lifecycle::repair::{self, Running};
 use ferrite_peer::{
     Body, FETCH_PATH, REVISIONS_PATH, RevisionsRequest, SnapshotRequest, encode_revisions,
     full_body, snapshot_body,
 };
 use ferrite_proto::MemberId;
+use ferrite_supervisor::callers;
+use ferrite_supervisor::observation::observe;
+use ferrite_supervisor::repair::{self, Running};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 
@@ -54,8 +54,7 @@ async fn answer(node: Node, request: Request<Incoming>) -> Result<Body, Refusal>
 }
 
 async fn confirm(node: &Node, headers: &HeaderMap, member_id: MemberId) -> Result<(), Refusal> {
-    let confirmed =
-        callers::confirm(node.config(), &Observation::of(node), headers, member_id).await;
+    let confirmed = callers::confirm(node.config(), &observe(node), headers, member_id).await;
     confirmed.map_err(|error| (StatusCode::FORBIDDEN, error.to_string()))
 }
 

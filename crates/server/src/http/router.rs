@@ -9,11 +9,8 @@ use bytes::Bytes;
 
 use crate::config::http::HttpSettings;
 use crate::config::urls::Origins;
-use crate::http::HttpContext;
-use crate::http::debug;
-use crate::http::endpoints;
-use crate::net::connection::CertificateName;
-use crate::net::connection::TlsConnectInfo;
+use crate::http::{HttpContext, debug, endpoints};
+use crate::net::connection::{CertificateName, TlsConnectInfo};
 use crate::net::listeners::Traffic;
 use crate::telemetry::metrics;
 
@@ -88,9 +85,11 @@ pub async fn route<B>(context: &HttpContext, request: &Request<B>, traffic: Traf
         } else if let Some(clean) = clean_path(uri.path()).filter(|_| method != Method::CONNECT) {
             endpoints::redirect(method, &clean, uri.query())
         } else if asked == metrics::PATH {
-            metrics::respond(&context.node, request.headers())
+            metrics::respond(&context.supervisor, &context.node, request.headers())
         } else {
-            let probed = endpoints::serve_probe(&context.node, method, &asked, query).await;
+            let probed =
+                endpoints::serve_probe(&context.supervisor, &context.node, method, &asked, query)
+                    .await;
             probed.unwrap_or_else(endpoints::not_found)
         };
         return Routed::Answered(response);
@@ -118,7 +117,7 @@ pub async fn route<B>(context: &HttpContext, request: &Request<B>, traffic: Traf
     } else if gateway && let Some(inner) = path.strip_prefix(GATEWAY) {
         return Routed::Gateway(inner.to_owned(), sharing);
     } else if path == metrics::PATH {
-        metrics::respond(&context.node, request.headers())
+        metrics::respond(&context.supervisor, &context.node, request.headers())
     } else if super::init::is_order(request) {
         super::init::when_serving(
             &context.node.published().cluster(),
@@ -127,7 +126,7 @@ pub async fn route<B>(context: &HttpContext, request: &Request<B>, traffic: Traf
     } else if let Some(answered) = debug::serve(context, method, path) {
         answered
     } else {
-        endpoints::serve_client(&context.node, method, path, query).await
+        endpoints::serve_client(&context.supervisor, &context.node, method, path, query).await
     };
     Routed::Answered(sharing.apply(response))
 }

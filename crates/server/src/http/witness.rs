@@ -4,10 +4,11 @@ use bytes::Bytes;
 use ferrite_membership::members_json;
 use ferrite_node::background::corruption::HASH_PATH;
 use ferrite_node::hex;
-use ferrite_node::lifecycle::orders::{self, ORDER_PATH};
-use ferrite_node::lifecycle::questions::{CLUSTER_HEADER, REJOIN_PATH, STATEMENT_PATH};
-use ferrite_node::witness::{LINKS_PATH, STALLED_DISK, WitnessNode};
 use ferrite_proto::MemberId;
+use ferrite_supervisor::orders::{self, ORDER_PATH};
+use ferrite_supervisor::questions::{CLUSTER_HEADER, REJOIN_PATH, STATEMENT_PATH};
+use ferrite_supervisor::running::Process;
+use ferrite_supervisor::witness::{LINKS_PATH, STALLED_DISK, WitnessNode};
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
 
@@ -44,7 +45,7 @@ pub async fn serve_peer(witness: &WitnessNode, request: Request<Incoming>) -> Re
         )),
         // The member list has no other URL of a witness, so `etcdctl` asks here.
         metrics::PATH => Ok(metrics_page(witness, &parts.headers)),
-        STATEMENT_PATH => statement(config, &seen, &parts.headers).map(json),
+        STATEMENT_PATH => statement(witness.supervisor(), &seen, &parts.headers).map(json),
         // etcd leaves a member with this answer out of its comparison.
         HASH_PATH => Err((
             StatusCode::BAD_REQUEST,
@@ -52,7 +53,7 @@ pub async fn serve_peer(witness: &WitnessNode, request: Request<Incoming>) -> Re
         )),
         REJOIN_PATH => Err(unavailable("a witness gives out no ID")),
         ORDER_PATH => match read_order(config, &seen, &parts.headers, body).await {
-            Ok(relayed) => orders::store_relayed(config, &witness.disk, relayed)
+            Ok(relayed) => orders::store_relayed(&Process::of_witness(witness), relayed)
                 .await
                 .map(|()| Response::default())
                 .map_err(unavailable),
@@ -69,7 +70,7 @@ pub async fn serve_peer(witness: &WitnessNode, request: Request<Incoming>) -> Re
 
 /// Answers on a client or metrics address. A witness is ready while it hears a leader and its disk answers.
 pub fn serve_probe<B>(witness: &WitnessNode, request: &Request<B>) -> Response<Bytes> {
-    let (config, seen) = (witness.config(), witness.observe());
+    let seen = witness.observe();
     let stall = witness.is_disk_stalled().then(|| {
         let busy = witness.busy_time().as_millis();
         format!("{STALLED_DISK}: its log has been busy for {busy} ms")
@@ -82,7 +83,7 @@ pub fn serve_probe<B>(witness: &WitnessNode, request: &Request<B>) -> Response<B
                 Some(reason) => plain_text(StatusCode::SERVICE_UNAVAILABLE, reason + "\n"),
                 None => plain_text(StatusCode::OK, "ok\n"),
             };
-            with_waits(config, page)
+            with_waits(witness.supervisor(), page)
         }
         "/health" => health_page(stall.or_else(|| unless_led("RAFT NO LEADER"))),
         "/version" => version(witness),

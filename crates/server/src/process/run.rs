@@ -1,17 +1,18 @@
 //! Runs a member: bind, recover, join, publish, serve and stop.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_node::background::{compactor, corruption, leases, space, tasks, transfers, versions};
 use ferrite_node::config::ETCD_VERSION;
-use ferrite_node::lifecycle::observation::Observation;
-use ferrite_node::lifecycle::start_thread::Started;
-use ferrite_node::lifecycle::{history, join, rejoin};
 use ferrite_node::recovery::recover;
 use ferrite_node::{Node, StartError, hex};
+use ferrite_supervisor::running::Process;
+use ferrite_supervisor::start_thread::Started;
+use ferrite_supervisor::{Supervisor, orders, repair};
 use ferrite_tls::{CertUsage, TlsInfo};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::bootstrap::dns;
 use crate::config::Config;
@@ -22,9 +23,8 @@ use crate::grpc::limits::Limiter;
 use crate::grpc::router::{ServiceParts, Services};
 use crate::grpc::services::leader::LeaderLost;
 use crate::grpc::services::{HealthStatus, LocalMember};
-use crate::http::Handler;
 use crate::http::gateway::Gateway;
-use crate::http::{HttpContext, endpoints};
+use crate::http::{Handler, HttpContext, endpoints};
 use crate::net::client_listener::{ClientServer, ServeError, ServerOptions, client_thread_count};
 use crate::net::connection_limit::{
     ConnectionLimit, DESCRIPTORS_PER_THREAD, DescriptorBudget, RESERVED_DESCRIPTORS,
@@ -33,11 +33,8 @@ use crate::net::connection_limit::{
 use crate::net::listeners::{BoundListener, bind_client_listeners, bind_metrics_listeners};
 use crate::net::memory::ClientMemory;
 use crate::net::tls;
-use crate::process::sd_notify;
 use crate::process::signals::{self, SignalTargets, Signals};
-use crate::process::startup;
-use crate::process::{allocator, memory};
-
+use crate::process::{allocator, memory, sd_notify, startup};
 use crate::telemetry::metrics;
 use crate::telemetry::spans::Tracer;
 
@@ -106,10 +103,11 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
     }
     startup::log_config(config);
     startup::log_limits(config);
-    let probes = Probes::before_start(&node_config, &config.http_settings);
+    let supervisor = &Supervisor::new(&node_config, RandomState::new().hash_one(()));
+    let probes = Probes::before_start(supervisor, &config.http_settings);
     let recovered = tokio::select! {
         recovered = async {
-            let recovered = bootstrap::start(config, &node_config, &ports.peer).await?;
+            let recovered = bootstrap::start(config, supervisor, &ports.peer).await?;
             check_initial_corruption(&node_config, &recovered).await?;
             Ok::<_, RunError>(recovered)
         } => recovered?,
@@ -120,41 +118,41 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
         Started::Member(recovered) => *recovered,
         Started::Witness(it) => {
             let (settings, stop) = (&config.http_settings, signals.recv());
-            return witness::run(&program, node_config, settings, *it, ports, stop).await;
+            return witness::run(&program, supervisor, settings, *it, ports, stop).await;
         }
     };
     let on_fatal = program.clone().on_fatal(node_config.clone());
     let runtimes = peer_threads::start().map_err(RunError::Runtime)?;
-    let (node, events) = Node::start(node_config, recovered, &runtimes, on_fatal)?;
-    tokio::spawn(ferrite_node::lifecycle::repair::run(node.clone()));
+    let keeper = Arc::new(supervisor.clone());
+    let (node, events) = Node::start(node_config, recovered, keeper, &runtimes, on_fatal)?;
+    tokio::spawn(repair::run(supervisor.clone(), node.clone()));
     subjects.set_node(&node);
     announce_start(config, &node);
     for runtime in runtimes {
         runtime.spawn(node.clone().serve_mailbox());
     }
-    let peers = serve_peers(node.transport(), &peer_routes(&node), ports.peer)?;
+    let routes = peer_routes(supervisor, &node);
+    let peers = serve_peers(node.transport(), &routes, ports.peer)?;
     log_serving(config, &node);
-    let frontend = Frontend::new(config, &node, &subjects, connection_limit, tracer.clone());
+    let frontend = Frontend::new(
+        config,
+        supervisor,
+        &node,
+        &subjects,
+        connection_limit,
+        tracer.clone(),
+    );
     // Serve metrics now, so that monitoring also sees a member that cannot reach the other members yet.
     let watched = serve_metrics(ports.metrics, config, &frontend)?;
-    let (removed_sender, removal) = oneshot::channel();
-    tokio::spawn(tasks::run_event_loop(node.clone(), events, move || {
-        // The receiver has been dropped if the member is already stopping.
-        let _stopping = removed_sender.send(());
-    }));
-    let mut removed = std::pin::pin!(async {
-        if removal.await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    });
-    spawn_background_tasks(config, &node);
+    let mut removed = std::pin::pin!(handle_events(&node, events));
+    spawn_background_tasks(config, supervisor, &node);
 
     let mut clients = None;
     let mut outcome = tokio::select! {
         served = publish_and_serve(ports.client, &frontend) => {
             clients = Some(served?);
             tokio::select! {
-                never = drain(&program, &node, clients.as_ref()) => match never {},
+                never = drain(&program, supervisor, &node, clients.as_ref()) => match never {},
                 number = signals.recv() => Outcome::Signal(number),
                 () = &mut removed => Outcome::Removed,
             }
@@ -164,7 +162,7 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
     };
     if outcome == Outcome::Removed {
         tokio::select! {
-            () = end_after_removal(&program, &node, clients.take()) => {}
+            () = end_after_removal(&program, supervisor, &node, clients.take()) => {}
             number = signals.recv() => outcome = Outcome::Signal(number),
         }
     }
@@ -172,36 +170,47 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
     Ok(outcome)
 }
 
+/// Starts the task for the events of the node. The result is ready when the member is removed.
+fn handle_events(
+    node: &Node,
+    events: mpsc::UnboundedReceiver<ferrite_node::Event>,
+) -> impl Future<Output = ()> {
+    let (removed_sender, removal) = oneshot::channel();
+    tokio::spawn(tasks::run_event_loop(node.clone(), events, move || {
+        // The receiver has been dropped if the member is already stopping.
+        let _stopping = removed_sender.send(());
+    }));
+    async {
+        if removal.await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
 /// Sends the clients away when the member is about to leave. If it stays after all, a restart opens its ports again.
 async fn drain(
     program: &restart::Program,
+    supervisor: &Supervisor,
     node: &Node,
     clients: Option<&ClientServer>,
 ) -> std::convert::Infallible {
-    node.config().presence.drain.notified().await;
+    orders::until_leaving(supervisor).await;
     tracing::info!("this member is about to leave, and sends its clients to the others");
     node.watch_hub().close();
     clients.inspect(|it| it.begin_stop());
-    let mut leader = node.status().watch_leader();
-    leader.mark_unchanged();
-    tokio::select! {
-        () = node.config().presence.stay.notified() => {}
-        _changed = leader.changed() => {}
-        () = tokio::time::sleep(node.config().request_timeout()) => {}
-    }
-    // The order may be one of the open calls, and a removal may be on its way.
-    tokio::time::sleep(node.config().tick * 3).await;
+    orders::until_staying(supervisor, node).await;
     node.transfer_leadership_on_shutdown().await;
     program.restart()
 }
 
 /// Returns if the removal is final. Finding that out can take long, so the clients are sent to other members meanwhile.
-async fn end_after_removal(program: &restart::Program, node: &Node, clients: Option<ClientServer>) {
-    let cause = program.restart_if_replaced(
-        node.config().clone(),
-        node.disk().clone(),
-        Observation::of(node),
-    );
+async fn end_after_removal(
+    program: &restart::Program,
+    supervisor: &Supervisor,
+    node: &Node,
+    clients: Option<ClientServer>,
+) {
+    let cause = program.restart_if_replaced(Process::of_member(supervisor, node));
     let joins = node.config().join.is_some();
     let stop_clients = async {
         // The client that has removed this member gets its response first. With `--join`, only a leader waits, until the others know of it.
@@ -311,14 +320,9 @@ fn log_serving(config: &Config, node: &Node) {
 }
 
 /// Starts what a member does without a request.
-fn spawn_background_tasks(config: &Config, node: &Node) {
+fn spawn_background_tasks(config: &Config, supervisor: &Supervisor, node: &Node) {
     let has_static_flags = config.discovery.is_none() && config.srv.is_none();
-    tokio::spawn(history::report(node.clone(), has_static_flags));
-    tokio::spawn(rejoin::run(node.clone()));
-    if config.node.join.is_some() {
-        tokio::spawn(join::task::run(node.clone()));
-    }
-    tokio::spawn(tasks::log_missing_leader(node.clone()));
+    Process::of_member(supervisor, node).spawn_tasks(has_static_flags);
     tokio::spawn(versions::monitor_downgrade(node.clone()));
     tokio::spawn(corruption::run_periodic_check(node.clone()));
     tokio::spawn(corruption::run_compaction_check(node.clone()));
@@ -326,7 +330,6 @@ fn spawn_background_tasks(config: &Config, node: &Node) {
     tokio::spawn(leases::run_expiry(node.clone()));
     tokio::spawn(transfers::run(node.clone()));
     tokio::spawn(space::run(node.clone()));
-    tokio::spawn(ferrite_node::lifecycle::scrub::run(node.clone()));
     let first_election = node.clone();
     tokio::spawn(async move { tasks::advance_first_election(&first_election).await });
 }
@@ -437,6 +440,7 @@ struct Frontend {
 impl Frontend {
     fn new(
         config: &Config,
+        supervisor: &Supervisor,
         node: &Node,
         subjects: &SignalTargets,
         connection_limit: ConnectionLimit,
@@ -444,6 +448,7 @@ impl Frontend {
     ) -> Self {
         crate::telemetry::audit::follow_expiries(node);
         let member = LocalMember {
+            supervisor: supervisor.clone(),
             node: node.clone(),
             authenticator: Arc::new(Authenticator::new(
                 Arc::clone(&config.tokens),
@@ -467,6 +472,7 @@ impl Frontend {
         Frontend {
             services,
             http: HttpContext {
+                supervisor: supervisor.clone(),
                 node: node.clone(),
                 settings: Arc::clone(&config.http_settings),
                 gateway: config.http_settings.gateway.map(Gateway::new),
@@ -521,7 +527,7 @@ async fn publish_and_serve(
     ports: Vec<BoundListener>,
     frontend: &Frontend,
 ) -> Result<ClientServer, RunError> {
-    let probes = Probes::before_publish(&frontend.http.node, &frontend.http.settings);
+    let probes = Probes::before_publish(&frontend.http);
     let published = tokio::select! {
         published = tasks::publish(&frontend.http.node) => published,
         never = probes.answer(ports.iter()) => match never {},
@@ -530,10 +536,7 @@ async fn publish_and_serve(
         // The member is stopping; the caller's other branch returns the reason.
         std::future::pending::<()>().await;
     }
-    let node = frontend.http.node.clone();
-    tokio::spawn(history::adopt(node.config().clone(), move || {
-        Observation::of(&node)
-    }));
+    Process::of_member(&frontend.http.supervisor, &frontend.http.node).adopt_history();
     let served: Vec<_> = ports
         .iter()
         .map(|port| {
@@ -567,16 +570,16 @@ struct PeerServers {
 }
 
 /// The routes of the peer port beside those of raft.
-fn peer_routes(node: &Node) -> ferrite_peer::Fallback {
-    let answering = node.clone();
+fn peer_routes(supervisor: &Supervisor, node: &Node) -> ferrite_peer::Fallback {
+    let answering = (supervisor.clone(), node.clone());
     Arc::new(move |request| {
-        let node = answering.clone();
+        let (supervisor, node) = answering.clone();
         Box::pin(async move {
             if crate::http::repair::serves(request.uri().path()) {
                 return crate::http::repair::serve(&node, request).await;
             }
             match crate::http::rejoin::serves(request.uri().path()) {
-                true => crate::http::rejoin::serve(&node, request).await,
+                true => crate::http::rejoin::serve(&supervisor, &node, request).await,
                 false => endpoints::serve_peer(&node, request)
                     .await
                     .map(ferrite_peer::full_body),

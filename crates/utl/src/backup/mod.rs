@@ -19,10 +19,10 @@ use ferrite_backup::{Error, Identities, Moment, Storage};
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_cli::go_text;
 use ferrite_cli::program::Invocation;
+use ferrite_salvage::log;
+use ferrite_salvage::restore::nearest_existing;
 
 use crate::error::{BAD_ARGS, ERROR, Failure};
-use crate::log;
-use crate::restore::nearest_existing;
 
 /// The subcommands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

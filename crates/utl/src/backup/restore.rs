@@ -8,18 +8,17 @@ use ferrite_backup::{Storage, choice};
 use ferrite_cli::console;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_cli::progress::{Progress, Unit};
+use ferrite_salvage::log;
 
 use super::{history, report_damage, target};
 use crate::error::Failure;
-use crate::log;
-use crate::restore::Restore;
 
 /// Maximum number of leases that a warning names.
 const NAMED_MAX: usize = 20;
 
 pub(super) async fn run(storage: Storage, values: &ParsedFlags) -> Result<(), Failure> {
     let target = target(values)?;
-    let mut restore = Restore::of(values, PathBuf::new());
+    let mut restore = crate::restore::restore_of(values, PathBuf::new());
     restore.is_prepared = true;
     restore.check()?;
     let mut history = history(storage, values).await?;

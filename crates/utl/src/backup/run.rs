@@ -7,11 +7,11 @@ use ferrite_backup::run::{self, Settings};
 use ferrite_backup::{Moment, Recipients, Storage, parse_span};
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_cli::go_text;
+use ferrite_salvage::log;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{bad, connect};
 use crate::error::{ERROR, Failure};
-use crate::log;
 
 pub(super) async fn run(storage: Storage, values: &ParsedFlags) -> Result<(), Failure> {
     let every = values.duration("every");

@@ -4,10 +4,10 @@ use ferrite_backup::{Storage, verify};
 use ferrite_cli::console;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_cli::progress::{Progress, Unit};
+use ferrite_salvage::log;
 
 use super::{connect, history};
 use crate::error::{ERROR, Failure};
-use crate::log;
 
 pub(super) async fn run(storage: Storage, values: &ParsedFlags) -> Result<(), Failure> {
     let client = connect::client(values).await?;

@@ -26,7 +26,7 @@ pub async fn run(release: &Release) -> Result<()> {
             match release.api.get(STATEFUL_SETS, &release.name).await {
                 Ok(set) => staying = replicas(&set.unwrap_or_default()),
                 // The last answer holds. Helm may have deleted the role, and a restart must not wait for the API server.
-                Err(error) => crate::log::warn(&error.to_string(), &[]),
+                Err(error) => ferrite_salvage::log::warn(&error.to_string(), &[]),
             }
             if staying == 0 || own < staying {
                 return Ok(());

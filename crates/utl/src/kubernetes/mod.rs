@@ -16,10 +16,10 @@ mod transfer;
 use std::time::Duration;
 
 use ferrite_cli::program::Invocation;
+use ferrite_salvage::log;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::error::Failure;
-use crate::log;
 use error::{ChartError, Result};
 use release::Release;
 

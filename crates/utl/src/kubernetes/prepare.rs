@@ -7,6 +7,10 @@ use ferrite_cli::environment::variable;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_controller::Record;
 use ferrite_controller::preparation::{self, Preparation, Volume};
+use ferrite_membership::ClusterId;
+use ferrite_salvage::log;
+use ferrite_salvage::restore::random_token;
+use ferrite_salvage::salvage::swap::{Purpose, Target};
 use ferrite_wal::Wal;
 
 use super::error::Result;
@@ -14,9 +18,6 @@ use super::release::{PEER_PORT, Release};
 use super::transfer::Receiver;
 use super::{StatusLog, etcdutl};
 use crate::error::Error;
-use crate::log;
-use crate::restore::random_token;
-use crate::salvage::swap::{Purpose, Target};
 
 pub async fn run(release: &Release, values: &ParsedFlags) -> Result<()> {
     let (ordinal, data) = (
@@ -103,7 +104,7 @@ fn inspect(data: &Path) -> Result<Volume> {
         return Ok(Volume::Empty);
     }
     Ok(Volume::Used(
-        Wal::read_metadata(&wal).map(|it| it.cluster_id),
+        Wal::read_metadata(&wal).map(|it| ClusterId(it.cluster_id)),
     ))
 }
 

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use ferrite_cli::flags::ParsedFlags;
+use ferrite_salvage::log;
 
 use super::api::PODS;
 use super::error::Result;
 use super::release::{Release, address};
 use super::{StatusLog, etcdutl, prepare, snapshots, transfer};
-use crate::log;
 
 /// Revisions are raised as by `backup restore`, so that watchers read everything again.
 const SNAPSHOT_FLAGS: [&str; 2] = ["--bump-revision=1000000000", "--mark-compacted"];

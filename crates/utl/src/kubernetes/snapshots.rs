@@ -4,11 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use ferrite_cli::flags::ParsedFlags;
+use ferrite_salvage::log;
 
 use super::error::{ChartError, Result};
 use crate::backup::connect::client_at;
 use crate::error::Error;
-use crate::log;
 
 /// The names and sizes of the files in a directory, sorted.
 fn files(dir: &Path) -> Result<Vec<(String, u64)>> {

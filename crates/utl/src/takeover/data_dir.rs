@@ -7,10 +7,10 @@ use std::time::Duration;
 use ferrite_bolt::Db;
 use ferrite_membership::Version;
 use ferrite_mvcc::schema::{self, Bucket};
+use ferrite_salvage::file;
 use ferrite_wal::Wal;
 
 use crate::error::Error;
-use crate::file;
 
 /// Time limit for a stopping process to release the file locks.
 const RELEASE: Duration = Duration::from_secs(30);

@@ -108,7 +108,7 @@ impl PeerClient {
         let asked = get_json(
             &self.dialer,
             urls,
-            ferrite_node::witness::LINKS_PATH,
+            ferrite_supervisor::witness::LINKS_PATH,
             &[],
             limit,
         )

@@ -113,6 +113,9 @@ spec:
             - --name=$(POD_NAME)
             - --initial-advertise-peer-urls={{ $scheme }}://$(POD_NAME).{{ $name }}-peers.$(NAMESPACE).svc:2380
             - --join={{ join "," $seeds }}
+            {{- if not (contains "ETCD_INITIAL_CLUSTER_TOKEN" (toJson .Values.extraEnv)) }}
+            - --initial-cluster-token={{ $name }}.$(NAMESPACE)
+            {{- end }}
             - --peer-hosts-file=/etc/etcd/peers/hosts
             {{- if not .Values.autoRejoin }}
             - --auto-rejoin=false

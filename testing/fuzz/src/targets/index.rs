@@ -6,10 +6,11 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
+use ferrite_datadir::disk::Disk;
+use ferrite_datadir::incoming::Incoming;
+use ferrite_datadir::snapshot::{prepare, source};
 use ferrite_fixtures as fixtures;
-use ferrite_node::database::disk::Disk;
-use ferrite_node::database::incoming::Incoming;
-use ferrite_node::database::snapshot::{prepare, source};
+use ferrite_membership::ClusterId;
 use ferrite_peer::SnapshotCheck as _;
 use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest};
@@ -69,7 +70,7 @@ static FIXTURE: LazyLock<Fixture> = LazyLock::new(|| {
         config.files().index(),
         config.database_options(),
     ));
-    let (message, view) = must(prepare(&engine, 1, &Message::default()));
+    let (message, view) = must(prepare(&engine, ClusterId(1), &Message::default()));
     let (mut sent, mut index) = (source(message, &view, true), Vec::new());
     must(sent.read.read_to_end(&mut index));
     let database = index.split_off(index.len() - view.tx().size() as usize);
@@ -198,7 +199,7 @@ fn receive(fs: &MemFs, message: &Message, body: &[u8], chunk_bytes: usize) -> Re
     let (disk, config) = (disk(fs), single_member::config());
     let mut check = Box::new(Incoming::new(
         &disk,
-        &config,
+        &config.directory(),
         MemberId(FIXTURE.member_id),
         message,
     ));

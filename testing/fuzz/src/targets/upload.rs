@@ -3,11 +3,11 @@
 
 use std::path::Path;
 
+use ferrite_datadir::disk::Disk;
+use ferrite_datadir::engine::DatabaseView;
+use ferrite_datadir::incoming::Incoming;
+use ferrite_datadir::metadata::DatabaseMetadata;
 use ferrite_fixtures as fixtures;
-use ferrite_node::database::disk::Disk;
-use ferrite_node::database::engine::DatabaseView;
-use ferrite_node::database::incoming::Incoming;
-use ferrite_node::database::metadata::DatabaseMetadata;
 use ferrite_peer::SnapshotCheck as _;
 use ferrite_peer::codec::MessageDecoder;
 use ferrite_proto::raftpb::{Message, MessageType};
@@ -110,7 +110,7 @@ fn run(bytes: &[u8]) {
     };
     match Box::new(Incoming::new(
         &Disk::real(),
-        &config,
+        &config.directory(),
         MemberId(*member),
         &message,
     ))

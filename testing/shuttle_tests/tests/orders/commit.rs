@@ -4,17 +4,16 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
+use ferrite_datadir::DatabaseOptions;
+use ferrite_datadir::disk::Disk;
 use ferrite_mvcc::schema::Bucket;
 use ferrite_node::OnFatal;
-use ferrite_node::config::DatabaseOptions;
-use ferrite_node::database::disk::Disk;
-use ferrite_proto::{LogIndex, Term};
-
 use ferrite_node::stage::apply::Input as ApplyInput;
 use ferrite_node::stage::commit::{CommitJob, CommitStage, DefragQueue, Input as CommitInput};
 use ferrite_node::stage::log::Input as LogInput;
 use ferrite_node::stage::pacer::Pacer;
 use ferrite_node::stage::raft::Input as RaftInput;
+use ferrite_proto::{LogIndex, Term};
 use ferrite_shuttle_tests::channel::queue::{Queue, QueueState};
 use ferrite_shuttle_tests::state::wait::Waiters;
 use ferrite_shuttle_tests::threads::commit::CommitThread;
@@ -42,7 +41,7 @@ fn run() {
         engine: Arc::new(parking_lot::Mutex::new(engine)),
         snaps: disk.snap_dir(Path::new("/member/snap")),
         disk,
-        files: ferrite_node::files::DatabaseFiles::of(Path::new("/")),
+        files: ferrite_datadir::files::DatabaseFiles::of(Path::new("/")),
         database_options: OPTIONS,
         snapshot_bytes: 1 << 20,
         bytes_since_snapshot: 0,

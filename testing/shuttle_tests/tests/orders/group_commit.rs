@@ -12,8 +12,7 @@ use ferrite_node::stage::pacer::Pacer;
 use ferrite_node::stage::raft::{Input, Params, Proposal, RaftStage};
 use ferrite_peer::{Handler, ReceiveError, SnapshotSource, Transport};
 use ferrite_proto::raftpb::{ConfState, HardState, Message};
-use ferrite_proto::{LogIndex, MemberId};
-use ferrite_proto::{etcdserverpb, walpb};
+use ferrite_proto::{LogIndex, MemberId, etcdserverpb, walpb};
 use ferrite_raft::{Config, MemStorage, RawNode};
 use ferrite_shuttle_tests::channel::mailbox::ReplyBatch;
 use ferrite_shuttle_tests::channel::queue::{Queue, QueueState};
@@ -40,7 +39,7 @@ impl Handler for Alone {
     }
     fn report_unreachable(&self, _: MemberId) {}
     fn report_snapshot(&self, _: MemberId, _: bool) {}
-    fn removed_by_cluster(&self) {}
+    fn removed_by_cluster(&self, _by: MemberId) {}
     fn open_snapshot(&self, _: &Message) -> Result<SnapshotSource, String> {
         Err("there is nobody to send it to".into())
     }

@@ -118,7 +118,6 @@ impl Site {
             token,
             revision.cast_signed(),
         )
-        .map(drop)
         .map_err(|error| format!("restore: {error}"))
     }
 

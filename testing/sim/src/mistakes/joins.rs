@@ -9,17 +9,16 @@ use std::collections::BTreeSet;
 
 use ferrite_lifecycle::join::departure;
 use ferrite_lifecycle::orders::Orders;
-use ferrite_membership::Cluster;
+use ferrite_membership::{Cluster, ClusterId};
 use ferrite_node::config::JoinConfig;
-use ferrite_node::database::orders_file;
 use ferrite_proto::LogIndex;
 use ferrite_wal::memfs::MemFs;
 
-use super::restore::restore;
 use super::{Contents, Outcome, Site};
+use crate::host::at_once;
 use crate::member::{name, peer_url};
 
-const MACHINES: usize = 5;
+pub(super) const MACHINES: usize = 5;
 const OPERATIONS: usize = 4;
 /// The pause of a machine that stays off.
 const FOR_EVER: u64 = u64::MAX / 2;
@@ -27,13 +26,13 @@ const FOR_EVER: u64 = u64::MAX / 2;
 /// What the operator has ordered.
 #[derive(Default)]
 pub(super) struct Ordered {
-    size: usize,
+    pub(super) size: usize,
     /// The machine that has left.
     left: Option<usize>,
     /// The number of addresses that were given out.
-    addresses: usize,
-    /// Messages reach any process with their ID, whatever the route is.
-    pub(super) ignores_routes: bool,
+    pub(super) addresses: usize,
+    /// The machines of a drill reach only each other.
+    pub(super) has_firewall: bool,
 }
 
 impl Site {
@@ -51,7 +50,7 @@ impl Site {
             });
         }
         self.init()?;
-        let kinds = self.rng.subset(12);
+        let kinds = self.rng.subset(17);
         for _ in 0..OPERATIONS {
             let (at, before) = (self.rng.below(MACHINES), self.voters());
             match self.rng.one_of(&kinds) {
@@ -61,6 +60,10 @@ impl Site {
                 6..9 if before > 1 => self.copy(at)?,
                 9 => self.hide_all_volumes()?,
                 10 => self.recover()?,
+                11 | 12 => self.drill()?,
+                13 => self.rehearse()?,
+                14 if before > 2 => self.crash_repeatedly(at)?,
+                15 if before == 1 => self.roll_back()?,
                 _ => self.move_machines(at),
             }
             self.disturb()?;
@@ -73,7 +76,7 @@ impl Site {
     }
 
     /// The leader with the highest term, and its membership.
-    fn leader(&self) -> Option<(usize, &Cluster)> {
+    pub(super) fn leader(&self) -> Option<(usize, &Cluster)> {
         let running = (0..MACHINES).filter_map(|at| Some((at, self.running(at)?)));
         let leaders = running.filter(|(_, it)| it.stages.raft.leadership().is_leader);
         leaders
@@ -81,7 +84,7 @@ impl Site {
             .map(|(at, it)| (at, it.cluster()))
     }
 
-    fn voters(&self) -> usize {
+    pub(super) fn voters(&self) -> usize {
         self.leader().map_or(0, |(_, it)| it.voters().count())
     }
 
@@ -89,7 +92,7 @@ impl Site {
         self.machines[at].down_until < FOR_EVER
     }
 
-    fn is_listed(&self, at: usize) -> bool {
+    pub(super) fn is_listed(&self, at: usize) -> bool {
         let member = &self.members[at];
         self.leader()
             .and_then(|(_, it)| it.member(member.id))
@@ -127,7 +130,7 @@ impl Site {
     }
 
     /// Runs for a while with faults that lose no disk.
-    fn disturb(&mut self) -> Outcome {
+    pub(super) fn disturb(&mut self) -> Outcome {
         let (chance, mut known) = ([0, 30, 80][self.rng.below(3)], None);
         for _ in 0..self.rng.range(30, 150) {
             let members = self.leader().map(|(_, it)| it.members.clone());
@@ -151,7 +154,7 @@ impl Site {
         Ok(())
     }
 
-    fn clusters(&self) -> BTreeSet<u64> {
+    fn clusters(&self) -> BTreeSet<ClusterId> {
         (0..MACHINES)
             .filter_map(|at| Some(self.running(at)?.cluster().id))
             .collect()
@@ -179,21 +182,26 @@ impl Site {
     }
 
     /// Stores an order on a bare majority.
-    fn give(&mut self, change: impl FnOnce(&mut Orders)) -> Outcome {
-        let mut voters: Vec<_> = self
-            .members
-            .iter()
-            .filter(|it| it.running.is_some())
-            .collect();
-        let mut orders = Orders::default();
-        voters
-            .iter()
-            .for_each(|it| orders.merge(&it.config.presence.join.lock().record.orders));
+    pub(super) fn give(&mut self, change: impl FnOnce(&mut Orders)) -> Outcome {
+        let mut voters = Vec::from_iter(
+            (0..MACHINES).filter(|at| self.running(*at).is_some() && self.is_listed(*at)),
+        );
+        let mut orders = self.with_ports(voters[0], |site, ports| {
+            at_once(
+                site.members[voters[0]]
+                    .supervisor
+                    .newest_orders(&ports.host(voters[0])),
+            )
+        });
         change(&mut orders);
         voters.truncate(voters.len() / 2 + 1);
-        let stored = voters.iter().try_for_each(|it| {
-            orders_file::update(&it.faulty_disk, &it.config, |record| {
-                record.orders.merge(&orders)
+        let stored = voters.into_iter().try_for_each(|at| {
+            self.with_ports(at, |site, ports| {
+                at_once(
+                    site.members[at]
+                        .supervisor
+                        .store_orders(&ports.host(at), &orders),
+                )
             })
         });
         stored.map_err(|error| error.to_string())
@@ -218,7 +226,7 @@ impl Site {
                 .leader()
                 .ok_or("the leader of a whole cluster has gone")?
                 .0;
-            self.with_ports(leader, |_, ports| ports.leave(id));
+            self.with_ports(leader, |_, ports| ports.host(leader).leave(id));
             self.disturb()?;
             self.become_whole("an order to leave")?;
         }
@@ -312,9 +320,7 @@ impl Site {
         for at in ahead.iter().chain([original]) {
             self.machines[*at].cut_until = self.tick + self.rng.range(0, 3) * 30;
         }
-        self.ordered.ignores_routes = self.rng.per_mille(500);
         self.disturb()?;
-        self.ordered.ignores_routes = false;
         (0..60).try_for_each(|_| self.step())?;
         self.become_whole("a copy")?;
         for (at, is_listed) in [*original, spare].map(|at| (at, self.is_listed(at))) {
@@ -337,37 +343,29 @@ impl Site {
         Ok(())
     }
 
-    /// Writes what `etcdutl recover` leaves on the leader. The others run on with their old data, and are emptied one by one.
+    /// Runs `etcdutl recover` on the leader. The others run on with their old data, and are emptied one by one.
     fn recover(&mut self) -> Outcome {
-        let Some((at, old_id)) = self.leader().map(|(at, it)| (at, it.id)) else {
+        let Some((at, _)) = self.leader() else {
             return Ok(());
         };
         self.note(at, "clusters recovered");
         let others = || (0..MACHINES).filter(|other| *other != at);
         let with_data: Vec<usize> = others().filter(|at| self.running(*at).is_some()).collect();
-        self.mount(at, None);
-        let (member, token) = (&mut self.members[at], self.tick.to_string());
-        member.config.initial_cluster = format!("{}={}", name(at), member.config.peer_urls[0]);
-        let (disk, directory) = (&member.faulty_disk, member.config.member_dir());
-        let new_id = restore(disk, &member.config, &token, self.tick.cast_signed())
-            .map_err(|error| error.to_string())?;
-        orders_file::write_recovered(disk, &directory, &directory, old_id, new_id)
-            .map_err(|error| error.to_string())?;
-        self.ordered.size = self.founders;
+        let new_id = self.recover_machine(at)?;
         self.disturb()?;
         if with_data.iter().any(|at| {
             self.running(*at)
-                .is_some_and(|it| it.cluster().id == new_id)
+                .is_some_and(|it| it.cluster().id == ClusterId(new_id.0))
         }) {
             return Err("a member has given its old data up for a recovered cluster".into());
         }
         for other in others() {
             let member = &self.members[other];
-            let identity = ferrite_node::database::history_file::read_identity(
+            let identity = ferrite_datadir::history_file::read_identity(
                 &member.faulty_disk,
-                &member.config,
+                &member.config.directory(),
             );
-            if identity.is_ok_and(|it| it.is_some_and(|it| it.cluster_id != new_id)) {
+            if identity.is_ok_and(|it| it.is_some_and(|it| it.cluster_id != ClusterId(new_id.0))) {
                 self.mount(other, None);
             }
         }

@@ -8,6 +8,7 @@
 //! - No start sets a last copy aside, bootstraps beside data, or removes members without an order.
 //! - With a sound quorum the cluster ends whole by itself. Without one, restoring the members one by one makes it whole.
 
+mod bystanders;
 mod faults;
 mod joins;
 mod process;
@@ -18,10 +19,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ferrite_datadir::disk::Disk;
+use ferrite_datadir::history_file::read_identity;
 use ferrite_lifecycle::history::{History, has_published};
 use ferrite_lifecycle::rejoin::is_under_way;
-use ferrite_node::database::disk::Disk;
-use ferrite_node::database::history_file::read_identity;
 use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::Message;
 use ferrite_wal::memfs::MemFs;
@@ -31,6 +32,7 @@ use crate::member::{Member, Running, TICK_US, name};
 use crate::plan::{Plan, Stats};
 use crate::prng::Prng;
 use crate::safety::Safety;
+
 pub(crate) use process::{Output, put, run_until_idle};
 pub(crate) use starts::NoDonors;
 
@@ -253,7 +255,10 @@ impl Site {
             return false;
         };
         let own = newest.history.own().identity();
-        let belongs = |member: &Member| match read_identity(&member.faulty_disk, &member.config) {
+        let belongs = |member: &Member| match read_identity(
+            &member.faulty_disk,
+            &member.config.directory(),
+        ) {
             Ok(Some(it)) => it.cluster_id == own.cluster_id && it.history == own.history,
             _ => true,
         };
@@ -278,6 +283,8 @@ impl Site {
             .cut_until
             .max(self.machines[to].cut_until)
             <= self.tick
+            && (!self.ordered.has_firewall
+                || self.members[from].is_drill == self.members[to].is_drill)
     }
 
     fn note(&mut self, at: usize, what: &'static str) {
@@ -318,12 +325,21 @@ impl Site {
                 let members = it.cluster().members.values().map(|m| (m.id, m.is_learner));
                 let members: Vec<_> = members.collect();
                 format!(
-                    "{} is {:x} with {:x?}, leader {:x}, commit {}, members {members:x?}",
+                    "{} is {:x} with {:x?}, leader {:x}, commit {}, members {members:x?}, at {:?}, {:?}",
                     name(at),
                     own.member_id,
                     own.history,
                     seen.leader,
-                    seen.committed
+                    seen.committed,
+                    self.members[at].config.peer_urls,
+                    Vec::from_iter(
+                        self.members[at]
+                            .supervisor
+                            .view()
+                            .waits
+                            .into_iter()
+                            .map(|it| it.reason)
+                    )
                 )
             }
         };

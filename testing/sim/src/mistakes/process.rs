@@ -2,14 +2,14 @@
 
 use std::io::Read as _;
 
+use ferrite_datadir::fault_marker::Marker;
+use ferrite_datadir::snapshot::{prepare, source};
 use ferrite_fixtures as fixtures;
 use ferrite_lifecycle::answer::adopted_history;
 use ferrite_lifecycle::history::Verdict;
 use ferrite_lifecycle::succession::real_urls;
 use ferrite_node::Event;
-use ferrite_node::database::fault_marker::Marker;
-use ferrite_node::database::snapshot::{prepare, source};
-use ferrite_node::lifecycle::start::Members as _;
+use ferrite_node::handle::sender_check::Gatekeeper as _;
 use ferrite_node::recovery::log_fault;
 use ferrite_node::stage::raft::{Input, Proposal};
 use ferrite_node::stage::{apply, commit, log};
@@ -17,9 +17,11 @@ use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::membershippb::ClusterVersionSetRequest;
 use ferrite_proto::raftpb::{Entry, Message, MessageType};
 use ferrite_proto::{MemberId, Term};
+use ferrite_supervisor::start::Members as _;
 use prost::Message as _;
 
 use super::{Outcome, Site, has_key};
+use crate::host::Network as _;
 use crate::member::{Member, Running, name, publication};
 use crate::safety::Safety;
 
@@ -96,7 +98,9 @@ impl Site {
     /// What a running member does in one tick.
     pub(super) fn run_tasks(&mut self, at: usize) -> Outcome {
         self.push(at, Input::Tick);
-        self.check_leader(at)?;
+        if !self.members[at].is_drill {
+            self.check_leader(at)?;
+        }
         if !self.rng.per_mille(300) {
             return Ok(());
         }
@@ -132,19 +136,20 @@ impl Site {
             let id = self.propose(at, put(&key));
             self.machines[at].requests.insert(id, Some(key));
         }
-        if self.joins() {
-            self.machines[at].is_removed |= self.with_ports(at, |_, ports| ports.run_round());
-        }
+        let trusted = self.order_to_trust(at);
+        self.machines[at].is_removed |= self.with_ports(at, |_, ports| {
+            let mut host = ports.host(at);
+            host.trusted = trusted;
+            host.run_round()
+        });
         self.with_ports(at, |site, ports| {
-            ports.advance();
             let lacks_mark = site.machines[at].serves && own.identity().history.mark.is_none();
-            let statement = lacks_mark
-                .then(|| ports.observe(at))??
-                .statement(&site.members[at].config);
+            let seen = lacks_mark.then(|| ports.observe(at))??;
+            let statement = site.members[at].supervisor.statement(&seen);
             adopted_history(&statement, &ports.ask(&urls)).map(|history| own.complete(history))
         });
         for to in (0..self.members.len()).filter(|to| *to != at) {
-            if urls.contains(&self.members[to].config.peer_urls[0]) {
+            if self.members[at].dials(&self.members[to]) {
                 self.connect(at, to);
             }
         }
@@ -188,8 +193,14 @@ impl Site {
         };
         let explain = match receiver.judge(sender) {
             Verdict::Admit => {
-                let is_removed = receiver.cluster().is_removed(self.members[from].id);
-                self.machines[from].is_removed |= is_removed;
+                let (caller, called) = (&self.members[from], &self.members[to]);
+                if !called.admits(caller) {
+                    called.supervisor.note_caller(&caller.config.peer_urls[0]);
+                    return false;
+                }
+                let is_removed = receiver.cluster().is_removed(caller.id);
+                self.machines[from].is_removed |=
+                    is_removed && caller.supervisor.believes_removal(called.id);
                 return !is_removed;
             }
             Verdict::Refuse => {
@@ -208,7 +219,7 @@ impl Site {
         } = &mut self.members[to];
         if let Some(running) = running {
             let (marker, reason) = (
-                Marker::of_running(faulty_disk, config, running.history.own()),
+                Marker::of_running(faulty_disk, &config.directory(), running.history.own()),
                 explain(*id, &config.data_dir),
             );
             running
@@ -228,13 +239,10 @@ impl Site {
                 continue;
             }
             let id = message.to;
-            let (sender, ignores_routes) = (&self.members[from], self.ordered.ignores_routes);
-            let receives =
-                |it: &Member| it.id == id && (ignores_routes || sender.is_routed_with(it));
-            let to = match ignores_routes && self.rng.per_mille(500) {
-                true => self.members.iter().rposition(receives),
-                false => self.members.iter().position(receives),
+            let receives = |it: &Member| {
+                it.id == id && (!self.joins() || self.members[from].is_routed_with(it))
             };
+            let to = self.members.iter().position(receives);
             let to = to.filter(|to| self.connect(from, *to));
             if message.msg_type() == MessageType::MsgSnap {
                 let ok = to
@@ -289,8 +297,9 @@ impl Site {
         let (Some(running), machine) = (&self.members[at].running, &mut self.machines[at]) else {
             return Ok(());
         };
-        let history = running.history.own().identity().history;
-        // Without a mark, two bootstraps cannot be told apart.
+        let mut history = running.history.own().identity().history;
+        // Without a mark, two bootstraps cannot be told apart. A drill has the mark of another log.
+        history.mark.take_if(|_| self.members[at].is_drill);
         if history.mark.is_some() {
             let safety = self.safety.entry((history.origin, history.mark));
             output.check(self.members[at].id, safety.or_default())?;
@@ -364,7 +373,7 @@ pub(crate) fn run_until_idle(
         running
             .log_in
             .extend(effects.log_fault.map(|fault| log::Input::Fault {
-                marker: Marker::of_running(faulty_disk, config, running.history.own()),
+                marker: Marker::of_running(faulty_disk, &config.directory(), running.history.own()),
                 reason: log_fault::explain(&fault, *id, &config.data_dir),
             }));
         running

@@ -3,14 +3,14 @@
 use std::io::Read;
 
 use bytes::Bytes;
+use ferrite_datadir::history_file::read_identity;
 use ferrite_lifecycle::start::Removal;
 use ferrite_lifecycle::succession::real_urls;
-use ferrite_node::database::history_file::read_identity;
-use ferrite_node::lifecycle::repair::Donors;
-use ferrite_node::lifecycle::start::{Attempt, Start, after_removal};
 use ferrite_node::recovery::recover::Recovered;
 use ferrite_peer::{BoxError, RevisionsRequest, SnapshotOffer, SnapshotRequest};
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message};
+use ferrite_supervisor::repair::Donors;
+use ferrite_supervisor::start::{Attempt, Start, after_removal};
 use prost::Message as _;
 
 use super::{Contents, Outcome, Site, has_key};
@@ -56,6 +56,7 @@ impl Site {
         let attempt = self.with_ports(at, |site, members| {
             let member = &site.members[at];
             Start {
+                supervisor: &member.supervisor,
                 disk: &member.faulty_disk,
                 config: &member.config,
                 members,
@@ -134,9 +135,9 @@ impl Site {
         // Two directories that join under one ID before it is published are copies of one disk, which is a known limit.
         let config = &self.members[at].config;
         self.machines[at].hidden.take_if(|(fs, _)| {
-            let disk =
-                ferrite_node::database::disk::Disk::with_fs(std::sync::Arc::new(fs.clone()), 0);
-            read_identity(&disk, config).is_ok_and(|it| it == Some(recovered.history.identity()))
+            let disk = ferrite_datadir::disk::Disk::with_fs(std::sync::Arc::new(fs.clone()), 0);
+            read_identity(&disk, &config.directory())
+                .is_ok_and(|it| it == Some(recovered.history.identity()))
         });
         Ok(())
     }

@@ -5,6 +5,8 @@
 //! no step relies on memory that a kill would end. [`crate::copies`] checks the quorums of members that have moved.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
 
 use ferrite_lifecycle::answer::{
     Answer, Answers, Joiner, Program, Request, Role, Running, Starting,
@@ -14,14 +16,16 @@ use ferrite_lifecycle::flags::Flags;
 use ferrite_lifecycle::history::{History, has_published};
 use ferrite_lifecycle::join::admission::Admission;
 use ferrite_lifecycle::join::health::Health;
-use ferrite_lifecycle::join::moves::{Moves, Routes};
 use ferrite_lifecycle::join::{departure, newcomer};
+use ferrite_lifecycle::machine::{Action, Event};
+use ferrite_lifecycle::record::Record;
 use ferrite_lifecycle::rejoin::{self, Change, Facts, Link};
 use ferrite_lifecycle::start::{Directory, Step};
-use ferrite_membership::{Cluster, Member};
+use ferrite_membership::{Cluster, ClusterId, Member};
 use ferrite_proto::{LogIndex, MemberId};
 
 use crate::logs::{BOOTSTRAPPED, Entry, FOREIGN, LogId, Logs};
+use crate::member;
 use crate::search::{Successors, System, require};
 
 const MACHINES: usize = 4;
@@ -30,7 +34,7 @@ const MACHINES: usize = 4;
 struct Machine {
     address: usize,
     /// The IDs of its cluster and of its member.
-    disk: Option<(u64, MemberId)>,
+    disk: Option<(ClusterId, MemberId)>,
     is_down: bool,
     is_behind: bool,
     /// The ID under which it has left, until it is admitted.
@@ -48,7 +52,7 @@ fn urls(address: usize) -> Vec<String> {
     vec![format!("http://a{address}:1")]
 }
 
-fn identity((cluster_id, member_id): (u64, MemberId)) -> Identity {
+fn identity((cluster_id, member_id): (ClusterId, MemberId)) -> Identity {
     Identity {
         cluster_id,
         member_id,
@@ -60,6 +64,31 @@ fn with(state: &State, at: usize, change: impl FnOnce(&mut Machine)) -> State {
     let mut next = state.clone();
     change(&mut next.machines[at]);
     next
+}
+
+/// The move that a leader proposes after a round. The model of [`crate::bystanders`] has the connections that a mover lacks.
+fn next_move(facts: &Facts<'_>, own: &Joiner) -> Option<rejoin::Step> {
+    let mut seen = member::observation(facts.id, Arc::new(facts.cluster.clone()));
+    (seen.leader, seen.links) = (facts.id, facts.links.clone());
+    let mut answers = facts.answers.clone();
+    let has_moved = |(url, it): (&String, &Answer)| {
+        let member = it
+            .running()
+            .and_then(|it| facts.cluster.member(it.role()?.id));
+        member.is_some_and(|it| !it.peer_urls.contains(url))
+    };
+    answers.iter().any(has_moved).then_some(())?;
+    answers.remove(&own.peer_urls[0]);
+    let record = Record {
+        joiners: facts.cluster.members.keys().copied().collect(),
+        ..Record::default()
+    };
+    let mut machine = member::start(&seen, &own.peer_urls, None, record);
+    let actions = machine.handle(Event::Searched(answers.into(), None), &seen, Duration::ZERO);
+    actions.into_iter().find_map(|action| match action {
+        Action::Execute(_, step @ rejoin::Step::Propose(Change::Move(..)), _) => Some(step),
+        _ => None,
+    })
 }
 
 pub struct Admissions {
@@ -78,8 +107,8 @@ impl Admissions {
         };
         Admissions {
             logs: Logs::new(
-                &Cluster::from_members(1, (0..voters).map(member)),
-                &Cluster::from_members(2, [member(0)]),
+                &Cluster::from_members(ClusterId(1), (0..voters).map(member)),
+                &Cluster::from_members(ClusterId(2), [member(0)]),
             ),
         }
     }
@@ -113,6 +142,7 @@ impl Admissions {
             name: format!("m{at}"),
             peer_urls: urls(machine.address),
             size: 3,
+            is_replaced: machine.disk.is_some_and(|it| it.0 != cluster.id),
             ..Joiner::default()
         };
         if self.member(state, at).is_some() {
@@ -121,7 +151,7 @@ impl Admissions {
             });
             own.identity = machine.disk.map(identity);
             own.orders.admitted = left.map(|(id, _)| *id).collect();
-            own.orders.recovered_from = (1..cluster.id).collect();
+            own.orders.recovered_from = (1..cluster.id.0).map(ClusterId).collect();
             own.orders.resize(state.size, LogIndex::ZERO);
         }
         own
@@ -192,8 +222,8 @@ impl Admissions {
                 with(&half, other, |it| it.address = state.machines[at].address),
             );
         }
-        if at == 0 && cluster.id == 1 {
-            let mut next = with(state, at, |it| it.disk = Some((2, MemberId(1))));
+        if at == 0 && cluster.id == ClusterId(1) {
+            let mut next = with(state, at, |it| it.disk = Some((ClusterId(2), MemberId(1))));
             next.machines.iter_mut().for_each(|it| it.left_as = None);
             add(
                 "is recovered",
@@ -297,22 +327,7 @@ impl Admissions {
             answers: &answers,
         };
         let all: BTreeSet<MemberId> = cluster.members.keys().copied().collect();
-        let moves = Moves {
-            facts,
-            own_urls: &own.peer_urls,
-            applied: LogIndex::ZERO,
-            routes: &Routes::new(),
-            joiners: &all,
-        };
-        let mut steps = vec![
-            Moves {
-                routes: &moves.next_routes(),
-                ..moves
-            }
-            .change()
-            .map(rejoin::Step::Propose),
-            rejoin::advance(facts).ok(),
-        ];
+        let mut steps = vec![next_move(facts, own), rejoin::advance(facts).ok()];
         let mut later = Health::default();
         // A learner whose machine is about to join is not absent for long.
         let is_awaited = |it: &Member| {
@@ -321,7 +336,7 @@ impl Admissions {
         later.dead = cluster
             .members
             .values()
-            .filter(|it| !is_awaited(it))
+            .filter(|it| !is_awaited(it) && !facts.links.contains_key(&it.id))
             .map(|it| it.id)
             .collect();
         later.steady.clone_from(&all);
@@ -382,7 +397,7 @@ impl System for Admissions {
             self.logs[BOOTSTRAPPED]
                 .cluster
                 .member(MemberId(at as u64 + 1))
-                .map(|it| (1, it.id))
+                .map(|it| (ClusterId(1), it.id))
         };
         State {
             machines: std::array::from_fn(|address| Machine {

@@ -5,13 +5,12 @@
 
 use std::collections::HashMap;
 
-use ferrite_lifecycle::join::addresses::Addresses;
 use ferrite_lifecycle::rejoin::Change;
-use ferrite_membership::{Cluster, Member};
-use ferrite_proto::raftpb::{ConfChange, HardState, Message, MessageType};
-use ferrite_proto::{LogIndex, MemberId};
-use ferrite_raft::quorum::{JointConfig, MajorityConfig, Unconfirmed};
+use ferrite_membership::{Cluster, ClusterId, Member};
+use ferrite_proto::MemberId;
+use ferrite_proto::raftpb::ConfChange;
 
+use crate::member::{is_quorum, urls};
 use crate::search::{Successors, System, require, subsets};
 
 /// The ID of each process. The last one is the copy.
@@ -24,10 +23,6 @@ enum Entry {
     /// The ID of this process moves to its address.
     Move(usize),
     PromoteThird,
-}
-
-fn urls(at: usize) -> Vec<String> {
-    vec![format!("http://m{at}:1")]
 }
 
 impl Entry {
@@ -93,7 +88,7 @@ impl Copies {
             is_learner: at == 2 && self.beginning == Beginning::TwoVotersAndALearner,
             ..Member::default()
         };
-        let mut cluster = Cluster::from_members(1, (0..COPY).map(member));
+        let mut cluster = Cluster::from_members(ClusterId(1), (0..COPY).map(member));
         for change in own.log[..own.applied]
             .iter()
             .filter_map(|(_, entry)| entry.change())
@@ -108,39 +103,10 @@ impl Copies {
         if let Some(known) = self.quorums.get(&key) {
             return *known;
         }
-        let cluster = self.cluster(own);
-        let mut addresses = Addresses::new(IDS[at], &urls(at), &cluster);
-        addresses.note_append(
-            LogIndex(1),
-            (1..)
-                .zip(&own.log)
-                .filter_map(|(index, (_, entry))| Some((LogIndex(index), entry.change()?))),
-        );
-        addresses.note_applied(LogIndex(own.applied as u64), &cluster);
-        for other in group {
-            let mut response = Message {
-                msg_type: MessageType::MsgAppResp as i32,
-                from: IDS[*other],
-                ..Message::default()
-            };
-            Addresses::new(IDS[*other], &urls(*other), &cluster).stamp(&mut response);
-            addresses.receive(&mut response, HardState::default(), true);
-        }
-        let voters = JointConfig {
-            incoming: MajorityConfig(cluster.voters().map(|it| it.id).collect()),
-            ..JointConfig::default()
-        };
-        let rule = Unconfirmed {
-            ids: addresses.unconfirmed(),
-            do_all_suffice: addresses.do_all_suffice(voters.ids().len()),
-        };
-        let reached = rule.committed_index(&voters, |id| {
-            group.iter().any(|it| IDS[*it] == id).then_some(1u64)
-        });
-        *self
-            .quorums
-            .entry(key)
-            .or_insert(reached > 0 && voters.contains(IDS[at]))
+        let pending = own.log[own.applied..].iter().filter_map(|it| it.1.change());
+        let group = Vec::from_iter(group.iter().map(|it| (IDS[*it], *it)));
+        let result = is_quorum(&self.cluster(own), pending, (IDS[at], at), &group);
+        *self.quorums.entry(key).or_insert(result)
     }
 
     fn elect(

@@ -3,13 +3,15 @@
 //! The decisions are those of `ferrite-lifecycle`. Raft is abstract: any member whose log is not shorter than those of a quorum can
 //! commit an entry on that quorum, and takes any log of the same cluster ID for a copy of its own. Each step may reach any subset
 //! of the members, which stands for kills and partitions. `FERRITE_MODEL_FAULTS` sets the number of faults.
-//! [`bootstrap`], [`admission`], [`copies`] and [`recovery`] are the models of members with `--join`, and [`witness`] is that of two machines.
+//! [`bootstrap`], [`admission`], [`copies`], [`bystanders`] and [`recovery`] are the models of members with `--join`, and [`witness`] is that of two machines.
 #![allow(clippy::print_stdout)] // the number of states shows what a run has covered
 
 mod admission;
 mod bootstrap;
+mod bystanders;
 mod copies;
 mod logs;
+mod member;
 mod recovery;
 mod search;
 mod state;
@@ -18,6 +20,7 @@ mod witness;
 
 use admission::Admissions;
 use bootstrap::Bootstrap;
+use bystanders::{Bystanders, Scene};
 use copies::{Beginning, Copies};
 use recovery::{Place, Recovery};
 use search::{System, check};
@@ -105,12 +108,60 @@ fn a_copy_of_a_disk_at_another_address_costs_no_write() {
 }
 
 #[test]
+fn no_bystander_stops_a_cluster_or_changes_its_data() {
+    use Scene::*;
+    for (scene, voters) in [
+        (Rehearsal, 3),
+        (Clones, 3),
+        (UnseenClone, 3),
+        (Drill, 1),
+        (OtherToken, 3),
+        (Capture, 3),
+        (Drill, 3),
+    ] {
+        holds_for(
+            &format!("{scene:?} of {voters}"),
+            Bystanders::new(scene, voters),
+            faults().min(3),
+        );
+    }
+}
+
+#[test]
+fn real_moves_end_whole() {
+    for (movers, voters) in [(1, 1), (1, 2), (1, 3), (2, 3), (3, 3)] {
+        holds_for(
+            &format!("move of {movers} of {voters}"),
+            Bystanders::new(Scene::Move(movers), voters),
+            faults().min(3),
+        );
+    }
+}
+
+#[cfg(feature = "mutations")]
+#[test]
+fn the_checker_finds_each_way_to_believe_a_bystander() {
+    for (bug, scene, voters) in [
+        ("bystander-announces-recovery", Scene::Rehearsal, 3),
+        ("copy-is-forgotten", Scene::Clones, 3),
+        ("token-is-ignored", Scene::OtherToken, 3),
+        ("quorum-joins-movers", Scene::UnseenClone, 3),
+        ("moves-are-not-compared", Scene::Capture, 3),
+        ("any-address-is-accepted", Scene::Capture, 3),
+        ("newest-is-believed", Scene::Drill, 3),
+        ("bystander-removes", Scene::Drill, 3),
+        ("agreement-is-not-awaited", Scene::Capture, 5),
+    ] {
+        finds(bug, || Bystanders::new(scene, voters));
+    }
+}
+
+#[test]
 fn old_members_stay_out_after_a_recovery_and_go_on_after_a_rehearsal() {
     for (voters, place) in [
         (3, Place::Survivor),
         (5, Place::Survivor),
-        (3, Place::RehearsalInside),
-        (3, Place::RehearsalOutside),
+        (3, Place::Rehearsal),
     ] {
         let model = Recovery { voters, place };
         holds_for(&format!("{model:?}"), model, faults() + 1);

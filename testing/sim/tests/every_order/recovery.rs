@@ -1,19 +1,18 @@
 //! Old members beside a recovered cluster. They start, freeze and are killed, and each round may reach any subset of them.
 //!
-//! The recovered member always answers. A member takes part in raft from the end of its first round: `docs/run/join.md` names the time
-//! before that as a limit.
+//! The recovered member always answers. A member takes part in raft from the end of its first round: the operator stops the old members
+//! before a recovery.
 
 use ferrite_lifecycle::answer::{Answer, Answers, Joiner, Program, Role, Running};
 use ferrite_lifecycle::history::History;
 use ferrite_lifecycle::join::replacement::{Replacement, recovered_at};
-use ferrite_lifecycle::join::search::{Scope, Search};
-use ferrite_membership::{Cluster, Member};
+use ferrite_membership::{Cluster, ClusterId, Member};
 use ferrite_proto::MemberId;
 
 use crate::search::{Successors, System, require, subsets};
 
-const OLD: u64 = 1;
-const RECOVERED: u64 = 2;
+const OLD: ClusterId = ClusterId(1);
+const RECOVERED: ClusterId = ClusterId(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Process {
@@ -42,10 +41,8 @@ impl Machine {
 pub enum Place {
     /// The last voter is recovered at its URL, which `--join` lacks. Of the others, a minority is frozen and the rest is stopped.
     Survivor,
-    /// A copy runs at an address of `--join`, beside the whole cluster.
-    RehearsalInside,
-    /// A copy runs at another address, and calls the members.
-    RehearsalOutside,
+    /// A copy runs at the listed address of a dead learner, beside the whole cluster.
+    Rehearsal,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -55,7 +52,7 @@ pub struct Recovery {
 }
 
 /// The URL of a machine is its number.
-fn cluster(id: u64, machines: std::ops::Range<usize>) -> Cluster {
+fn cluster(id: ClusterId, machines: std::ops::Range<usize>) -> Cluster {
     let member = |at: usize| Member {
         id: MemberId(at as u64 + 1),
         peer_urls: vec![at.to_string()],
@@ -95,27 +92,16 @@ impl Recovery {
 
     /// The answers of a round. A round that ends early is one that has reached fewer members.
     fn ask(&self, state: &[Machine], at: usize, reached: &[usize]) -> Answers {
-        let own = Joiner {
-            peer_urls: vec![at.to_string()],
-            ..Joiner::default()
+        let answers = |other: &usize| {
+            *other != at
+                && state
+                    .get(*other)
+                    .is_none_or(|it| it.process == Process::Running && reached.contains(other))
         };
-        let mut search = Search::new(&own, Vec::new());
-        search.add_members(&cluster(OLD, 0..self.voters), false);
-        match self.place {
-            Place::Survivor => {}
-            Place::RehearsalInside => search.add([state.len().to_string()], Scope::Any),
-            Place::RehearsalOutside => search.add([state.len().to_string()], Scope::Cluster(OLD)),
-        }
-        while let Some((url, _)) = search.next_question() {
-            let other: usize = url.parse().expect("a number");
-            if state
-                .get(other)
-                .is_none_or(|it| it.process == Process::Running && reached.contains(&other))
-            {
-                search.record(url, self.answer(state, other));
-            }
-        }
-        search.finish()
+        let asked = (0..=state.len()).filter(answers);
+        asked
+            .map(|other| (other.to_string(), self.answer(state, other)))
+            .collect()
     }
 
     fn has_quorum(&self, state: &[Machine]) -> bool {
@@ -204,8 +190,7 @@ impl System for Recovery {
                             sees,
                             own.is_led,
                         );
-                        let must_stay = self.place == Place::RehearsalOutside
-                            || (own.takes_part() && own.is_led);
+                        let must_stay = own.takes_part() && own.is_led;
                         require(
                             !must_stay || next != Replacement::Replaced,
                             at,
@@ -228,6 +213,6 @@ impl System for Recovery {
     }
 
     fn must_heal(&self, state: &Vec<Machine>) -> bool {
-        self.place != Place::RehearsalInside || self.has_quorum(state)
+        self.place != Place::Rehearsal || self.has_quorum(state)
     }
 }

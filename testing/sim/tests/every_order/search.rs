@@ -29,6 +29,8 @@ pub trait System {
     fn first_state(&mut self) -> Self::State;
     /// Returns the next states, or the harm that a step does.
     fn successors(&mut self, state: &Self::State) -> Result<Successors<Self::State>, String>;
+    /// Tells the model that the search takes no more faults, so that it need not compute them.
+    fn end_faults(&mut self) {}
     fn is_whole(&self, state: &Self::State) -> bool;
     /// Whether automatic steps must lead from here to a whole state.
     fn must_heal(&self, state: &Self::State) -> bool;
@@ -53,6 +55,9 @@ pub fn check(mut model: impl System, faults: usize) -> Result<usize, String> {
     graph.insert(model.first_state(), None);
     let mut next = 0;
     for faults_left in (0..=faults).rev() {
+        if faults_left == 0 {
+            model.end_faults();
+        }
         let mut after_fault = Vec::new();
         while let Some(node) = graph.nodes.get(next) {
             let found = model

@@ -6,7 +6,7 @@
 use std::hash::{Hash, Hasher};
 
 use ferrite_lifecycle::rejoin::Change;
-use ferrite_membership::{Cluster, Member, witness_name};
+use ferrite_membership::{Cluster, ClusterId, Member, witness_name};
 use ferrite_proto::raftpb::{Entry, EntryType, Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_witness::{Gate, Indexes, Record, Witness, Write, wire};
@@ -375,7 +375,7 @@ impl System for TwoMachines {
         let on_disk = Record::new(
             MemberId(3),
             Cluster::from_members(
-                1,
+                ClusterId(1),
                 (1..=3).map(|id| Member {
                     id: MemberId(id),
                     name: if id == 3 {

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::Read as _;
 use std::time::{Duration, Instant};
 
+use ferrite_datadir::snapshot::{prepare, source};
 use ferrite_membership::Cluster;
 use ferrite_node::RemoteCluster;
-use ferrite_node::database::snapshot::{prepare, source};
 use ferrite_node::recovery::assemble::Stages;
 use ferrite_node::stage::raft::{Input, RaftStage};
 use ferrite_node::stage::{apply, commit, log};

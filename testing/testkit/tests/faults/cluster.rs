@@ -11,6 +11,7 @@ use ferrite_proto::ferritepb::AdmitRequest;
 use ferrite_testkit::{Client, Random, calls, pb};
 use tokio::runtime::Runtime;
 
+use crate::bystanders::Bystanders;
 use crate::clients::Recorder;
 use crate::history::{Anomaly, Class};
 use crate::kind::{Kind, client_url, peer_url};
@@ -34,6 +35,7 @@ pub struct Cluster {
     pub runtime: Runtime,
     pub switch: Switch,
     pub machines: Vec<Machine>,
+    pub bystanders: Bystanders,
     pub kind: Kind,
     /// The number of voters that the cluster must have.
     pub size: usize,
@@ -61,6 +63,8 @@ impl Cluster {
             machines.push(machine);
             tunnels.insert(at, tunnel);
         }
+        let (bystanders, tunnel) = Bystanders::new(folder);
+        tunnels.insert(net::BYSTANDERS, tunnel);
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         Self {
             runtime: runtime
@@ -71,6 +75,7 @@ impl Cluster {
             switch: Switch::start(tunnels, Random::of(random.number())),
             size: kind.join_size.unwrap_or(machines.len()),
             machines,
+            bystanders,
             voters: Vec::new(),
             dismissed: Vec::new(),
             recorder: Recorder::new(kind.reads_locally),

@@ -15,7 +15,7 @@ use ferrite_testkit::Random;
 use crate::fuse::{Access, Connection, Request};
 
 /// The unit that a drive writes completely or not at all.
-const SECTOR_BYTES: usize = 512;
+pub const SECTOR_BYTES: usize = 512;
 
 /// How a drive responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,13 +70,10 @@ impl Medium {
     }
 
     /// Gives each sector one of the contents that it has had since the last flush. `keeps` decides about each write of a sector.
-    fn lose_cache(&mut self, mut keeps: impl FnMut() -> bool, sectors: &mut Sectors) {
+    fn lose_cache(&mut self, unit: usize, mut keeps: impl FnMut() -> bool, sectors: &mut Sectors) {
         let mut kept = BTreeSet::new();
         while let Some((offset, old)) = self.unflushed.pop() {
-            for (at, old) in (offset..)
-                .step_by(SECTOR_BYTES)
-                .zip(old.chunks(SECTOR_BYTES))
-            {
+            for (at, old) in (offset..).step_by(unit).zip(old.chunks(unit)) {
                 if kept.contains(&at) || keeps() {
                     kept.insert(at);
                 } else {
@@ -159,13 +156,13 @@ impl Drive {
         !self.state().held.is_empty()
     }
 
-    /// Keeps a random subset of the sectors that were not flushed. Every later access fails.
-    pub fn lose_power(&self, random: &mut Random, sectors: &mut Sectors) {
+    /// Keeps a random subset of the sectors that were not flushed, each of `unit` bytes. Every later access fails.
+    pub fn lose_power(&self, unit: usize, random: &mut Random, sectors: &mut Sectors) {
         let medium = self.state().medium.take();
         self.set(Condition::Failing);
         let percent = [0, 50, 50, 90][random.below(4) as usize];
         if let Some(mut medium) = medium {
-            medium.lose_cache(|| random.below(100) < percent, sectors);
+            medium.lose_cache(unit, || random.below(100) < percent, sectors);
         }
     }
 }
@@ -186,7 +183,7 @@ fn a_power_failure_keeps_what_was_flushed_and_any_version_of_the_other_sectors()
     // The last write keeps its first sector, and the one before it keeps its second.
     let mut choices = [true, false, false, true, false].into_iter();
     let keeps = || choices.next().expect("five choices");
-    medium.lose_cache(keeps, &mut Sectors::default());
+    medium.lose_cache(SECTOR_BYTES, keeps, &mut Sectors::default());
     let expected = [3, 2, 1, 1].map(|byte| [byte; SECTOR_BYTES]).concat();
     assert_eq!(medium.read(0, expected.len()).expect("a read"), expected);
 }

@@ -7,13 +7,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use ferrite_proto::ferritepb::{LeaveRequest, ResizeRequest};
-use ferrite_testkit::{calls, pb, requests};
+use ferrite_testkit::{calls, pb, requests, run_ferrite};
 
 use crate::cluster::{Cluster, Voter};
 use crate::drive::Condition;
 use crate::history::Anomaly;
-use crate::kind::{ELECTION_MS, Kind, client_url};
-use crate::net::Link;
+use crate::kind::{ELECTION_MS, Kind, bystander_url, client_url};
+use crate::net::{BYSTANDERS, Link};
 
 /// Whether the fault has happened. If not, the driver tries it again later.
 type Happened = Result<bool, Anomaly>;
@@ -62,6 +62,10 @@ pub const FAULTS: &[Fault] = faults![
     growth: has_a_spare,
     lost_disk: has_a_spare,
     dead_voter: has_a_spare,
+    restore_drill: has_a_spare,
+    clones: has_a_spare,
+    rehearsed_recovery: has_a_spare,
+    second_cluster: has_a_spare,
 ];
 
 fn any(_: &Kind) -> bool {
@@ -315,6 +319,8 @@ fn transfer_before_late_messages(cluster: &mut Cluster) -> Happened {
 /// Waits for a whole cluster of the usual size, because a second change of the membership could cost the quorum for good.
 /// Returns a voter.
 fn prepare_change(cluster: &mut Cluster) -> Result<Voter, Anomaly> {
+    // A spare waits while it sees two clusters.
+    cluster.bystanders.clear();
     cluster.recover()?;
     let size = cluster.kind.join_size.expect("a cluster with --join");
     if cluster.size > size {
@@ -392,4 +398,72 @@ fn dead_voter(cluster: &mut Cluster) -> Happened {
     let voter = prepare_change(cluster)?;
     cluster.cut_power(&[voter.at]);
     order_until_gone(cluster, voter, |_, _| {})
+}
+
+const SERVES: &str = "ready to serve client requests";
+const STAGING: &str = "--initial-cluster-token=staging";
+
+fn await_bystanders(cluster: &mut Cluster, text: &str) -> Happened {
+    cluster.wait_for(text, |it| it.bystanders.have_logged(text).then_some(true))
+}
+
+fn start_copies(cluster: &mut Cluster) {
+    for (number, voter) in cluster.voters.iter().enumerate() {
+        cluster.machines[voter.at].copy_data(&cluster.bystanders.data_dir(number));
+        cluster.bystanders.start(&cluster.kind, &[]);
+    }
+}
+
+/// Copies of all voters form a cluster behind a firewall, which the next repair opens. They run until the next change of the membership.
+fn restore_drill(cluster: &mut Cluster) -> Happened {
+    prepare_change(cluster)?;
+    cut(cluster, |from, to| from.max(to) == BYSTANDERS)?;
+    start_copies(cluster);
+    await_bystanders(cluster, SERVES)?;
+    kills(cluster)
+}
+
+/// Copies of all voters run beside their originals during a rolling restart.
+fn clones(cluster: &mut Cluster) -> Happened {
+    prepare_change(cluster)?;
+    start_copies(cluster);
+    await_bystanders(cluster, "another process runs there")?;
+    for voter in cluster.voters.clone() {
+        cluster.machines[voter.at].kill();
+        sleep(Duration::from_millis(3 * ELECTION_MS));
+        cluster.recover()?;
+    }
+    // A clone would rightly take the place of a voter that later faults keep away for long.
+    cluster.bystanders.clear();
+    Ok(true)
+}
+
+/// A recovery is rehearsed at an address of `--join`, and all machines restart.
+fn rehearsed_recovery(cluster: &mut Cluster) -> Happened {
+    let (voter, directory) = (prepare_change(cluster)?, cluster.bystanders.data_dir(0));
+    cluster.machines[voter.at].copy_data(&directory);
+    let flags = [
+        "recover".to_owned(),
+        format!("--data-dir={}", directory.display()),
+        format!("--initial-advertise-peer-urls={}", bystander_url(0, 2380)),
+    ];
+    let outcome = run_ferrite("etcdutl", &flags);
+    assert_eq!(outcome.code(), Some(0), "{}", outcome.stderr);
+    cluster.bystanders.start(&cluster.kind, &[STAGING]);
+    await_bystanders(cluster, SERVES)?;
+    cluster.machines.iter_mut().for_each(|it| it.kill());
+    Ok(true)
+}
+
+/// A cluster with another token has the same `--join`, and an empty machine of it starts while a place is free here.
+fn second_cluster(cluster: &mut Cluster) -> Happened {
+    prepare_change(cluster)?;
+    cut(cluster, |from, to| from.max(to) == BYSTANDERS)?;
+    cluster
+        .bystanders
+        .start(&cluster.kind, &[STAGING, "--cluster-size=1"]);
+    await_bystanders(cluster, SERVES)?;
+    cluster.switch.repair();
+    cluster.bystanders.start(&cluster.kind, &[STAGING]);
+    resize(cluster, cluster.size + 1)
 }

@@ -54,7 +54,7 @@ impl Kind {
     /// A cluster with static flags. Each word is a program, and `:N` after it sets `--leader-priority`.
     pub fn of(members: &str) -> Self {
         let members: Vec<Member> = members.split_whitespace().map(Member::parse).collect();
-        assert!((1..=net::CLIENTS).contains(&members.len()));
+        assert!((1..=net::BYSTANDERS).contains(&members.len()));
         Self {
             members,
             join_size: None,
@@ -88,6 +88,8 @@ impl Kind {
         match self.join_size {
             Some(size) => arguments.extend([
                 format!("--join={}", list(peer_url).join(",")),
+                format!("--join={}", bystander_url(0, 2380)),
+                "--initial-cluster-token=production".to_owned(),
                 format!("--cluster-size={size}"),
                 "--auto-init".to_owned(),
             ]),
@@ -110,4 +112,13 @@ pub fn client_url(at: usize) -> String {
 /// The peer URL of a machine.
 pub fn peer_url(at: usize) -> String {
     format!("http://{}:2380", net::address(at))
+}
+
+/// A URL of one of the bystanders. The first has the usual ports.
+pub fn bystander_url(number: usize, port: usize) -> String {
+    format!(
+        "http://{}:{}",
+        net::address(net::BYSTANDERS),
+        port + 2 * number
+    )
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ferrite_testkit::{Process, Random, launch};
 
-use crate::drive::{Condition, Drive, SOUND, Sectors};
+use crate::drive::{Condition, Drive, SECTOR_BYTES, SOUND, Sectors};
 use crate::kind::Member;
 use crate::namespace::{Namespace, enter, run, shell};
 use crate::{fuse, net};
@@ -35,6 +35,14 @@ impl FileSystem {
                 .args(["-qF", "-m0", "-N1024"])
                 .arg(image)),
             Self::Xfs => run(Command::new("mkfs.xfs").arg("-qf").arg(image)),
+        }
+    }
+
+    /// XFS has failed to replay its log after a power failure that tore its blocks, so its drive writes each block as a whole.
+    fn sector_bytes(self) -> usize {
+        match self {
+            Self::Ext4 => SECTOR_BYTES,
+            Self::Xfs => 4096,
         }
     }
 
@@ -213,7 +221,8 @@ impl Machine {
     /// Stops the drive. The caller has unplugged the machine, and calls [`Machine::lose_power`] next.
     pub fn stop_drive(&mut self, random: &mut Random) {
         if let Some(boot) = &self.boot {
-            boot.drive.lose_power(random, &mut self.sectors);
+            boot.drive
+                .lose_power(self.file_system.sector_bytes(), random, &mut self.sectors);
         }
     }
 
@@ -238,6 +247,13 @@ impl Machine {
     pub fn write_back(&mut self) {
         self.kill();
         self.on_disk("sync --file-system .");
+    }
+
+    /// Copies the data directory as a snapshot of the volume would.
+    pub fn copy_data(&self, to: &Path) {
+        self.signal(libc::SIGSTOP);
+        self.on_disk(&format!("cp -aT --sparse=always data '{}'", to.display()));
+        self.signal(launch::SIGCONT);
     }
 
     /// Replaces the drive by an empty one.

@@ -2,6 +2,7 @@
 //!
 //! `docs/contribute/proof.md` says how to run one kind, repeat a seed and add a fault.
 
+mod bystanders;
 mod checker;
 mod checker_tests;
 mod clients;
@@ -18,8 +19,9 @@ mod net;
 
 use std::time::{Duration, Instant};
 
-use fault::{FAULTS, Fault};
 use ferrite_testkit::Random;
+
+use fault::{FAULTS, Fault};
 use history::{Anomaly, Class};
 use kind::Kind;
 

@@ -18,6 +18,8 @@ use crate::namespace::{Namespace, run, shell};
 
 /// The port of the switch that the clients use. Those of the machines are their indexes.
 pub const CLIENTS: usize = 9;
+/// The port of the machine whose processes do not belong to the cluster.
+pub const BYSTANDERS: usize = 8;
 /// The last number of the address at port 0.
 const FIRST_HOST: usize = 10;
 /// The longest packet of a tunnel.

@@ -13,6 +13,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use ferrite_apply::AppliedPosition;
+use ferrite_datadir::replay::Replay;
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::Cluster;
 use ferrite_proto::raftpb::{ConfChange, Entry};
@@ -21,7 +22,6 @@ use parking_lot::Mutex;
 use prost::Message as _;
 
 use super::{ApplyStage, BlockedOn, Effects, Input, NORMAL_ENTRY};
-use crate::database::replay::Replay;
 use crate::stage::commit::{CommitJob, Input as CommitInput, Report};
 use crate::stage::raft::Input as RaftInput;
 use crate::state::repair::RepairStatus;

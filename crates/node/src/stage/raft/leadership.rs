@@ -146,17 +146,17 @@ impl<R> RaftStage<R> {
         };
     }
 
-    /// Keeps a member of a replaced cluster from leading. A single voter needs no connection to serve.
-    pub fn set_replaced(&mut self, is_replaced: bool) {
-        self.is_replaced = is_replaced;
-        if is_replaced {
+    /// Keeps this member from leading. A single voter needs no connection to serve.
+    pub fn set_held(&mut self, is_held: bool) {
+        self.is_held = is_held;
+        if is_held {
             self.raw.set_campaign_allowed(false);
         }
     }
 
     pub(super) fn tick_leadership(&mut self) {
         let gives_way = self.tick_disks();
-        (self.raw).set_campaign_allowed(!gives_way && !self.is_replaced);
+        (self.raw).set_campaign_allowed(!gives_way && !self.is_held);
         self.early_votes.tick();
         if self.raw.is_leader() && self.excuses_silence() && !self.is_transferring() {
             self.raw.tick_heartbeat();

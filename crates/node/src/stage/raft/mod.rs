@@ -40,6 +40,7 @@ use super::invariants;
 use crate::state::revocations::{LeaseBasis, Revocations, granted_by, revoked_by};
 use crate::state::status::Leadership;
 use catch_up::CatchUp;
+pub use catch_up::CatchUpLimits;
 use changes::LoggedChanges;
 use disks::Disks;
 use early_votes::EarlyVotes;
@@ -47,12 +48,10 @@ use priority::Priorities;
 use proposals::Held;
 use reads::ReadRound;
 use succession::Succession;
+pub use unconfirmed::Proposal;
 use unconfirmed::Unconfirmed;
 use unsent::Unsent;
 use witness::Witnesses;
-
-pub use catch_up::CatchUpLimits;
-pub use unconfirmed::Proposal;
 
 /// A job that the log stage has completed. Jobs complete in order.
 #[derive(Debug, Clone, Default)]
@@ -159,8 +158,8 @@ pub enum Input<R> {
         /// Whether the member received it.
         ok: bool,
     },
-    /// Whether a recovery has replaced the cluster of this member.
-    Replaced(bool),
+    /// Whether this member must neither campaign nor lead.
+    Held(bool),
     /// One tick has passed.
     Tick,
     /// Advance the election clock by this many ticks. Used at start.
@@ -312,7 +311,7 @@ pub struct RaftStage<R> {
     read_context: u64,
     /// The members whose messages are dropped; see [`Self::ignore_members`].
     ignored: BTreeSet<MemberId>,
-    is_replaced: bool,
+    is_held: bool,
     fault_told: bool,
 }
 
@@ -351,7 +350,7 @@ impl<R> RaftStage<R> {
             rounds: VecDeque::new(),
             read_context,
             ignored: BTreeSet::new(),
-            is_replaced: false,
+            is_held: false,
             fault_told: false,
         }
     }
@@ -524,7 +523,7 @@ impl<R> RaftStage<R> {
             Input::DatabaseDurable { index, conf_state } => self.durable(index, conf_state),
             Input::TransferLeader(to) => self.transfer_to(to),
             Input::TransferDebt(ticks) => self.set_transfer_debt(ticks),
-            Input::Replaced(is_replaced) => self.set_replaced(is_replaced),
+            Input::Held(is_held) => self.set_held(is_held),
             Input::HandOver => self.hand_over(),
             Input::Skipped => self.unconfirmed.clear(),
             Input::EndTerm(term) => self.raw.end_term(term),
@@ -568,7 +567,7 @@ impl<R> RaftStage<R> {
     fn persisted(&mut self, done: Persisted, effects: &mut Effects<R>) {
         self.disks.own.writes.end(!done.entries.is_empty());
         // A stall has ended, and the acknowledgement of this write may complete a transfer before the next tick.
-        self.raw.set_campaign_allowed(!self.is_replaced);
+        self.raw.set_campaign_allowed(!self.is_held);
         if let Some(hard_state) = done.hard_state {
             self.raw.storage_mut().set_hard_state(hard_state);
             self.changes.note_stored(hard_state.commit);

@@ -43,7 +43,6 @@ pub fn config(data_dir: &Path) -> Config {
         warn_apply: Duration::from_secs(1),
         token_ttl: Duration::from_secs(300),
         dialer: Default::default(),
-        presence: Default::default(),
         metrics: Default::default(),
         maintenance: MaintenanceConfig::default(),
     }

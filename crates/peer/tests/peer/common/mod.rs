@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use ferrite_fixtures as fixtures;
@@ -63,7 +62,7 @@ impl Handler for Node {
     fn report_snapshot(&self, id: MemberId, ok: bool) {
         self.snapshots.lock().push((id, ok));
     }
-    fn removed_by_cluster(&self) {
+    fn removed_by_cluster(&self, _by: MemberId) {
         self.told_removed.store(true, Ordering::Relaxed);
     }
     fn check_snapshot(&self, _: &Message) -> Box<dyn ferrite_peer::SnapshotCheck> {

@@ -1,10 +1,10 @@
 //! `ferritepb.Lifecycle`: checks who gives an order. The node validates it, and forwards it to the leader.
 
 use ferrite_lifecycle::orders::Order;
-use ferrite_node::lifecycle::orders::{OrderError, give};
 use ferrite_proto::MemberId;
 use ferrite_proto::ferritepb::lifecycle_server::Lifecycle;
 use ferrite_proto::ferritepb::{AdmitRequest, LeaveRequest, OrderResponse, ResizeRequest};
+use ferrite_supervisor::orders::{OrderError, give};
 use tonic::{Request, Response, Status};
 
 use super::LocalMember;
@@ -27,7 +27,12 @@ impl LifecycleService {
         });
         self.member.admit(request.metadata(), true)?;
         self.member.require_admin(&caller).await?;
-        let done = give(&self.member.node, request.into_inner()).await;
+        let done = give(
+            &self.member.supervisor,
+            &self.member.node,
+            request.into_inner(),
+        )
+        .await;
         let done = done.map_err(|error| match error {
             OrderError::Refused(why) => Status::failed_precondition(why),
             OrderError::Unavailable(why) => Status::unavailable(why),

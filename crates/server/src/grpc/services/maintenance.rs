@@ -3,9 +3,9 @@
 use std::time::Instant;
 
 use ferrite_apply::Response as Applied;
+use ferrite_datadir::version::major_minor;
 use ferrite_mvcc::RequestError;
 use ferrite_node::config::ETCD_VERSION;
-use ferrite_node::state::version::major_minor;
 use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::alarm_request::AlarmAction;
 use ferrite_proto::etcdserverpb::downgrade_request::DowngradeAction;

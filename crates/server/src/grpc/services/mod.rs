@@ -35,19 +35,21 @@ use ferrite_membership::Version;
 use ferrite_node::Node;
 use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::ResponseHeader;
+use ferrite_supervisor::Supervisor;
 use http::header::CONTENT_TYPE;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 pub use self::call_budget::{CallBudget, WholeValues};
 use crate::grpc::credentials::Authenticator;
-use crate::grpc::headers;
 use crate::grpc::limits::Limiter;
-use crate::grpc::status;
+use crate::grpc::{headers, status};
 
 /// This member as every service uses it: the checks of a call, permissions, proposals and response headers.
 #[derive(Clone)]
 pub struct LocalMember {
+    /// The owner of the member's lifecycle.
+    pub supervisor: Supervisor,
     /// The running member.
     pub node: Node,
     /// Authenticates callers.
@@ -117,7 +119,7 @@ impl LocalMember {
     /// Returns a header with this revision.
     pub fn header(&self, revision: i64) -> ResponseHeader {
         ResponseHeader {
-            cluster_id: self.node.cluster_id(),
+            cluster_id: self.node.cluster_id().0,
             member_id: self.node.member_id().0,
             revision,
             raft_term: self.node.status().term().0,

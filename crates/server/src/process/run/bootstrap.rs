@@ -1,8 +1,9 @@
 //! Runs the start of a member on a thread, and answers on its peer ports meanwhile.
 
 use ferrite_node::StartError;
-use ferrite_node::lifecycle::start_thread::{self, Started};
 use ferrite_node::recovery::recover;
+use ferrite_supervisor::Supervisor;
+use ferrite_supervisor::start_thread::{self, Started};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -10,14 +11,15 @@ use super::error::RunError;
 use super::peer_port::{self, PeerEndpoint};
 use crate::bootstrap::discovery;
 use crate::config::Config;
-use crate::process::allocator;
+use crate::process::{allocator, sd_notify};
 
 /// Returns a member that can run.
 pub(super) async fn start(
     config: &Config,
-    node_config: &ferrite_node::Config,
+    supervisor: &Supervisor,
     ports: &[PeerEndpoint],
 ) -> Result<Started, RunError> {
+    let (node_config, starting) = (supervisor.config(), supervisor.clone());
     let mut discovered = node_config.clone();
     match &config.discovery {
         Some(meeting) if recover::is_initialized(node_config)? => tracing::warn!(
@@ -33,9 +35,17 @@ pub(super) async fn start(
         Some(_) | None => {}
     }
     tokio::select! {
-        started = on_recovery_thread(move |runtime| start_thread::start(&discovered, runtime)) => started,
-        never = peer_port::answer_while_starting(ports, node_config) => match never {},
+        started = on_recovery_thread(move |runtime| start_thread::start(&starting, &discovered, runtime)) => started,
+        never = peer_port::answer_while_starting(ports, supervisor) => match never {},
+        never = notify_as_spare(supervisor) => match never {},
     }
+}
+
+/// Waiting is the normal state of a spare, so its start is complete for systemd.
+async fn notify_as_spare(supervisor: &Supervisor) -> std::convert::Infallible {
+    supervisor.until_spare().await;
+    sd_notify::ready();
+    std::future::pending().await
 }
 
 /// Runs blocking `work` on a thread of its own, so that a signal can still end the process.

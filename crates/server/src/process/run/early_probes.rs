@@ -13,7 +13,8 @@ use bytes::Bytes;
 use ferrite_net::http1::Server;
 use ferrite_net::{Listener, Socket};
 use ferrite_node::Node;
-use ferrite_node::witness::WitnessNode;
+use ferrite_supervisor::Supervisor;
+use ferrite_supervisor::witness::WitnessNode;
 use ferrite_tls::ServerTls;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
@@ -23,7 +24,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::config::http::HttpSettings;
-use crate::http::{endpoints, init, router};
+use crate::http::{HttpContext, endpoints, init, router};
 use crate::net::connection::{Protocol, establish};
 use crate::net::listeners::{BoundListener, Traffic, TransportSecurity};
 use crate::telemetry::metrics;
@@ -39,7 +40,7 @@ const CONNECTIONS_MAX: usize = 16;
 
 /// A member that does not serve clients.
 pub(super) struct Probes {
-    config: ferrite_node::Config,
+    supervisor: Supervisor,
     settings: Arc<HttpSettings>,
     /// The node, if it runs and has not published itself.
     node: Option<Node>,
@@ -47,29 +48,26 @@ pub(super) struct Probes {
 }
 
 impl Probes {
-    pub(super) fn before_start(
-        config: &ferrite_node::Config,
-        settings: &Arc<HttpSettings>,
-    ) -> Self {
+    pub(super) fn before_start(supervisor: &Supervisor, settings: &Arc<HttpSettings>) -> Self {
         Probes {
-            config: config.clone(),
+            supervisor: supervisor.clone(),
             settings: Arc::clone(settings),
             node: None,
             witness: None,
         }
     }
 
-    pub(super) fn before_publish(node: &Node, settings: &Arc<HttpSettings>) -> Self {
+    pub(super) fn before_publish(context: &HttpContext) -> Self {
         Probes {
-            node: Some(node.clone()),
-            ..Probes::before_start(node.config(), settings)
+            node: Some(context.node.clone()),
+            ..Probes::before_start(&context.supervisor, &context.settings)
         }
     }
 
     pub(super) fn of_witness(witness: &WitnessNode, settings: &Arc<HttpSettings>) -> Self {
         Probes {
             witness: Some(witness.clone()),
-            ..Probes::before_start(witness.config(), settings)
+            ..Probes::before_start(witness.supervisor(), settings)
         }
     }
 
@@ -97,7 +95,7 @@ impl Probes {
     }
 
     fn has_wait(&self) -> bool {
-        !self.config.presence.waits().is_empty()
+        !self.supervisor.view().waits.is_empty()
     }
 
     fn respond(&self, request: &Request<Incoming>, traffic: Traffic) -> Response<Bytes> {
@@ -108,17 +106,17 @@ impl Probes {
             endpoints::plain_text(StatusCode::SERVICE_UNAVAILABLE, "the member is starting\n");
         match request.uri().path() {
             "/livez" => endpoints::plain_text(StatusCode::OK, "ok\n"),
-            "/readyz" => endpoints::with_waits(&self.config, starting),
+            "/readyz" => endpoints::with_waits(&self.supervisor, starting),
             metrics::PATH if self.has_wait() => {
-                metrics::respond_with(&self.config.metrics, request.headers(), || {
+                metrics::respond_with(&self.supervisor.config().metrics, request.headers(), || {
                     match &self.node {
-                        Some(node) => metrics::gather(node),
-                        None => metrics::gather_before_start(&self.config),
+                        Some(node) => metrics::gather(&self.supervisor, node),
+                        None => metrics::gather_before_start(&self.supervisor),
                     }
                 })
             }
             _ if traffic != Traffic::Metrics && init::is_order(request) => {
-                init::when_starting(&self.config, self.node.as_ref())
+                init::when_starting(&self.supervisor)
             }
             _ => starting,
         }

@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use ferrite_lifecycle::answer::Answer;
 use ferrite_net::http1::Server;
-use ferrite_node::Config;
-use ferrite_node::lifecycle::callers::{CONFIRM_PATH, confirmation};
-use ferrite_node::lifecycle::questions::{EMPTY_HEADER, JOINER_HEADER, STATEMENT_PATH};
 use ferrite_peer::Acceptor;
+use ferrite_supervisor::Supervisor;
+use ferrite_supervisor::callers::{self, CONFIRM_PATH, confirmation};
+use ferrite_supervisor::questions::{EMPTY_HEADER, STATEMENT_PATH};
 use ferrite_tls::TlsInfo;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
@@ -57,22 +57,21 @@ pub fn bind_all(
 
 /// Answers other members once the start needs them: members that start together would otherwise all wait for a response. During an
 /// ordinary restart, requests wait in the accept queue.
-pub async fn answer_while_starting(ports: &[PeerEndpoint], config: &Config) -> Infallible {
-    config.presence.stated().await;
-    let config = Arc::new(config.clone());
+pub async fn answer_while_starting(ports: &[PeerEndpoint], supervisor: &Supervisor) -> Infallible {
+    supervisor.until_stated().await;
     let mut listening = JoinSet::new();
     for port in ports {
         // If a listener cannot be cloned, the other members wait until their timeout.
         let Ok(listener) = port.listener.clone_for_runtime() else {
             continue;
         };
-        let (acceptor, config) = (Arc::clone(&port.acceptor), Arc::clone(&config));
+        let (acceptor, supervisor) = (Arc::clone(&port.acceptor), supervisor.clone());
         listening.spawn(async move {
             let mut answering = JoinSet::new();
             while let Ok((socket, remote)) = listener.accept().await {
-                let (acceptor, config) = (Arc::clone(&acceptor), Arc::clone(&config));
+                let (acceptor, supervisor) = (Arc::clone(&acceptor), supervisor.clone());
                 let service = service_fn(move |request| {
-                    std::future::ready(Ok::<_, Infallible>(respond(&config, &request)))
+                    std::future::ready(Ok::<_, Infallible>(respond(&supervisor, &request)))
                 });
                 // The other member notices an error itself.
                 answering.spawn(tokio::time::timeout(CONNECTION_TIMEOUT, async move {
@@ -86,21 +85,12 @@ pub async fn answer_while_starting(ports: &[PeerEndpoint], config: &Config) -> I
     std::future::pending().await
 }
 
-fn respond(config: &Config, request: &Request<Incoming>) -> Response<Full<Bytes>> {
-    let presence = &config.presence;
-    let (statement, mut response) = (presence.starting().unwrap_or_default(), Response::default());
-    // Another cluster calls too, if one of its members has had this address. With `--join`, that must not lead into it.
-    let text = |name| request.headers().get(name)?.to_str().ok();
-    let callers = match &config.join {
-        Some(join) => text(JOINER_HEADER).and_then(|it| it.strip_prefix(&(join.digest() + " "))),
-        None => text("x-peerurls"),
-    };
-    callers
-        .into_iter()
-        .for_each(|urls| presence.note_caller(urls));
-    if let Some(other) = text(JOINER_HEADER).filter(|_| callers.is_none()) {
-        presence.join.lock().other_caller = other.rsplit([' ', ',']).next().map(str::to_owned);
-    }
+fn respond(supervisor: &Supervisor, request: &Request<Incoming>) -> Response<Full<Bytes>> {
+    callers::note(supervisor, request.headers());
+    let (statement, mut response) = (
+        supervisor.starting().unwrap_or_default(),
+        Response::default(),
+    );
     let headers = response.headers_mut();
     headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     if statement.is_empty {
@@ -111,7 +101,7 @@ fn respond(config: &Config, request: &Request<Incoming>) -> Response<Full<Bytes>
             *response.body_mut() =
                 Full::from(serde_json::to_vec(&Answer::Starting(statement)).unwrap_or_default())
         }
-        CONFIRM_PATH => *response.status_mut() = confirmation(presence, request.headers()),
+        CONFIRM_PATH => *response.status_mut() = confirmation(supervisor, request.headers()),
         _ => *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE,
     }
     response

@@ -4,11 +4,12 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 
+use ferrite_datadir::disk::Disk;
 use ferrite_lifecycle::start::Removal;
-use ferrite_node::database::disk::Disk;
-use ferrite_node::lifecycle::observation::Observation;
-use ferrite_node::lifecycle::{start, start_thread};
 use ferrite_node::{Config, OnFatal, hex};
+use ferrite_supervisor::driver::Host as _;
+use ferrite_supervisor::running::Process;
+use ferrite_supervisor::{start, start_thread};
 
 use super::bootstrap::on_recovery_thread;
 use crate::process::signals;
@@ -43,16 +44,14 @@ impl Program {
     }
 
     /// Returns if the removal of this member is final.
-    pub(super) async fn restart_if_replaced(&self, config: Config, disk: Disk, seen: Observation) {
-        let id = hex(seen.id());
-        let cause = match config.join {
+    pub(super) async fn restart_if_replaced(&self, process: Process) {
+        let id = hex(process.observe().id());
+        let cause = match process.supervisor.config().join {
             Some(_) => "this member was removed, and asks the cluster whether it may return",
             None => "a rejoin has replaced the ID of this data directory",
         };
-        match on_recovery_thread(move |runtime| {
-            start_thread::cause_of_removal(&config, &disk, &seen, runtime)
-        })
-        .await
+        match on_recovery_thread(move |runtime| start_thread::cause_of_removal(&process, runtime))
+            .await
         {
             Ok(Removal::Final) => tracing::warn!(
                 "local-member-id" = id,

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use ferrite_node::hex;
 use ferrite_node::recovery::witness::RecoveredWitness;
-use ferrite_node::witness::{End, WitnessNode};
-use ferrite_node::{Config, hex};
+use ferrite_supervisor::Supervisor;
+use ferrite_supervisor::running::Process;
+use ferrite_supervisor::witness::{End, WitnessNode};
 
 use super::early_probes::Probes;
 use super::restart::Program;
@@ -15,7 +17,7 @@ use crate::process::sd_notify;
 /// Returns when the witness is removed, or when `signal` has given the number of a signal.
 pub(super) async fn run(
     program: &Program,
-    config: Config,
+    supervisor: &Supervisor,
     settings: &Arc<HttpSettings>,
     recovered: RecoveredWitness,
     ports: Ports,
@@ -27,7 +29,9 @@ pub(super) async fn run(
         "cluster-id" = hex(record.cluster.id),
         "starting a witness"
     );
-    let (witness, running) = WitnessNode::start(config, recovered);
+    let (witness, running) = WitnessNode::start(supervisor, recovered);
+    let process = Process::of_witness(&witness);
+    process.spawn_tasks(false);
     let answering = witness.clone();
     let fallback: ferrite_peer::Fallback = Arc::new(move |request| {
         let witness = answering.clone();
@@ -54,9 +58,8 @@ pub(super) async fn run(
         program.restart_if_lost(witness.config(), &error.to_string());
         return Err(error.into());
     }
-    let (config, disk) = (witness.config().clone(), witness.disk.clone());
     tokio::select! {
-        () = program.restart_if_replaced(config, disk, witness.observe()) => Ok(Outcome::Removed),
+        () = program.restart_if_replaced(process) => Ok(Outcome::Removed),
         number = signal => Ok(Outcome::Signal(number)),
     }
 }

@@ -2,15 +2,17 @@
 
 use std::borrow::Cow;
 
+use ferrite_lifecycle::machine::View;
 use ferrite_metrics::cells::Snapshot;
 use ferrite_metrics::table::on_scrape;
 use ferrite_metrics::{Family, Label, MetricFamilies};
 use ferrite_node::config::ETCD_VERSION;
 use ferrite_node::memory::Share;
-use ferrite_node::witness::{STALLED_DISK, WitnessNode};
-use ferrite_node::{Config, Node, hex};
+use ferrite_node::{Node, hex};
 use ferrite_peer::{HistogramSnapshot, PeerStats, TransportStats};
 use ferrite_proto::MemberId;
+use ferrite_supervisor::Supervisor;
+use ferrite_supervisor::witness::{STALLED_DISK, WitnessNode};
 
 use super::process;
 
@@ -18,12 +20,12 @@ use super::process;
 const UNKNOWN_SENDER: &str = "UNKNOWN_SNAPSHOT_SENDER";
 
 /// Gathers all metrics.
-pub fn gather(node: &Node) -> MetricFamilies {
+pub fn gather(supervisor: &Supervisor, node: &Node) -> MetricFamilies {
     let mut page = MetricFamilies::new();
     node.metrics().gather(&mut page);
     member(node, &mut page);
-    waits(node.config(), &mut page);
-    admission(node, &mut page);
+    waits(supervisor, &mut page);
+    admission(supervisor.view(), &mut page);
     store(node, &mut page);
     memory(node, &mut page);
     peers(node, &mut page);
@@ -32,18 +34,13 @@ pub fn gather(node: &Node) -> MetricFamilies {
 }
 
 /// Gathers the metrics of a member whose node does not run.
-pub fn gather_before_start(config: &Config) -> MetricFamilies {
+pub fn gather_before_start(supervisor: &Supervisor) -> MetricFamilies {
     let mut page = MetricFamilies::new();
     // A scrape that succeeds must not look like a healthy member to the alert rules of etcd. A spare is no member.
-    if config
-        .presence
-        .waits()
-        .iter()
-        .all(|wait| wait.state != "spare")
-    {
+    if !supervisor.view().is_spare() {
         plain(&mut page, &on_scrape::HAS_LEADER, 0.0);
     }
-    waits(config, &mut page);
+    waits(supervisor, &mut page);
     process::gather(&mut page);
     page
 }
@@ -70,15 +67,15 @@ pub fn gather_witness(witness: &WitnessNode) -> MetricFamilies {
     let busy = witness.busy_time().as_secs_f64();
     page.number(&on_scrape::STAGE_BUSY, &[("stage", "wal".into())], busy);
     witness.config().metrics.gather_log_syncs(&mut page);
-    waits(witness.config(), &mut page);
+    waits(witness.supervisor(), &mut page);
     process::gather(&mut page);
     page
 }
 
-fn waits(config: &Config, page: &mut MetricFamilies) {
-    for wait in config.presence.waits() {
+fn waits(supervisor: &Supervisor, page: &mut MetricFamilies) {
+    for wait in supervisor.view().waits {
         let labels = [
-            ("state", wait.state.into()),
+            ("state", wait.state.as_str().into()),
             ("reason", wait.reason.into()),
             ("way_out", wait.way_out.into()),
         ];
@@ -86,17 +83,16 @@ fn waits(config: &Config, page: &mut MetricFamilies) {
     }
 }
 
-fn admission(node: &Node, page: &mut MetricFamilies) {
-    if let Some(size) = node.config().cluster_size() {
+fn admission(view: View, page: &mut MetricFamilies) {
+    if let Some(size) = view.size {
         plain(page, &on_scrape::CLUSTER_SIZE, size as f64);
     }
-    let outsiders = node.config().presence.join.lock().outsiders.clone();
-    for (name, it) in outsiders {
+    for it in view.outsiders {
         let labels = [
-            ("name", name.into()),
-            ("peer_urls", it.peer_urls.join(",").into()),
-            ("state", it.state.into()),
-            ("reason", it.reason.into()),
+            ("name", it.request.name.clone().into()),
+            ("peer_urls", it.request.peer_urls.join(",").into()),
+            ("state", it.state().as_str().into()),
+            ("reason", it.refusal.to_string().into()),
         ];
         page.number(&on_scrape::OUTSIDE_MEMBER, &labels, 1.0);
     }

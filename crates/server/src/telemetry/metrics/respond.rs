@@ -7,6 +7,7 @@ use ::http::{HeaderMap, HeaderName, HeaderValue, Response};
 use bytes::Bytes;
 use ferrite_metrics::{MetricFamilies, Metrics};
 use ferrite_node::Node;
+use ferrite_supervisor::Supervisor;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
@@ -44,8 +45,8 @@ impl Drop for Scrape<'_> {
 }
 
 /// Responds to a scrape. Accepts any HTTP method.
-pub fn respond(node: &Node, headers: &HeaderMap) -> Response<Bytes> {
-    respond_with(node.metrics(), headers, || super::gather(node))
+pub fn respond(supervisor: &Supervisor, node: &Node, headers: &HeaderMap) -> Response<Bytes> {
+    respond_with(node.metrics(), headers, || super::gather(supervisor, node))
 }
 
 /// Responds to a scrape with the metrics that `page` returns.

@@ -4,15 +4,15 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use ServerKind::{Etcd, Ferrite};
 use ferrite_testkit::{
-    Client, Cluster, DirSnapshot, Member, ServerKind, WAIT_TIMEOUT, calls, eventually, requests,
-    wait_until,
+    Client, Cluster, DirSnapshot, Member, ServerKind, WAIT_TIMEOUT, calls, eventually, pb,
+    put_until_accepted, requests, wait_until,
 };
 
 use crate::healing::rejoin::wipe;
 use crate::migration::outdated_members::recover;
 use crate::{beside_others, get, put};
-use ServerKind::{Etcd, Ferrite};
 
 const KEY: &str = "acknowledged";
 const EXISTING: &str = "--initial-cluster-state=existing";
@@ -329,4 +329,59 @@ async fn a_forced_member_obeys_no_leader_that_has_joined_in_its_absence() {
         .await;
     assert_eq!(get(&client, KEY).await.as_deref(), Some("forced"));
     assert_eq!(get(&cluster.client(1), KEY).await.as_deref(), Some("old"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_forced_member_obeys_no_leader_of_etcd_that_has_joined_in_its_absence() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().kinds(&[Ferrite, Ferrite, Ferrite, Etcd, Etcd]);
+    let cluster = builder
+        .extra_args(&["--strict-reconfig-check=false"])
+        .build();
+    for member in &cluster.members()[..3] {
+        member.start_as_with(Ferrite, &[&cluster.initial_cluster(&[0, 1, 2])]);
+    }
+    let (forced, client) = (cluster.member(0), cluster.client(0));
+    put_until_accepted(&client, KEY).await;
+    cluster.move_leader(1).await;
+    forced.terminate().await;
+    for index in [3, 4] {
+        let (new, listed) = (
+            cluster.member(index),
+            cluster.initial_cluster(&Vec::from_iter(0..=index)),
+        );
+        let id = calls::add_member(&cluster.client(1), requests::add_learner(new.peer_url())).await;
+        new.start_as_with(Etcd, &[&listed, EXISTING]);
+        wait_until("the promotion", async || {
+            let request = pb::MemberPromoteRequest { id };
+            cluster
+                .client(1)
+                .cluster()
+                .member_promote(request)
+                .await
+                .is_ok()
+        })
+        .await;
+    }
+    put_until_accepted(&cluster.client(3), "old").await;
+    cluster.move_leader(3).await;
+    for index in [1, 2] {
+        let id = id_of(&cluster.client(3), cluster.member(index)).await;
+        calls::remove_member(&cluster.client(3), id).await;
+        cluster.member(index).kill9();
+    }
+    forced.start_once_with(&["--force-new-cluster".to_owned()]);
+    for _ in 0..2 {
+        forced.ready(WAIT_TIMEOUT).await;
+        // The old leader calls several times meanwhile.
+        let began = Instant::now();
+        while began.elapsed() < Duration::from_secs(2) {
+            put(&client, KEY, "forced").await;
+            put_until_accepted(&cluster.client(3), "old").await;
+        }
+        assert_eq!(get(&client, "old").await, None);
+        forced.kill9();
+        forced.start();
+    }
 }

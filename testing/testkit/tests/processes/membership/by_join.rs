@@ -20,7 +20,7 @@ pub(super) fn machines(count: usize) -> Builder {
 }
 
 /// Machines for tests that need one leader for many election timeouts, also on a busy host.
-fn steady_machines(count: usize) -> Builder {
+pub(super) fn steady_machines(count: usize) -> Builder {
     machines(count).heartbeat_ms(50).election_ms(500)
 }
 
@@ -130,7 +130,7 @@ pub(super) async fn three_voters(builder: Builder) -> Cluster {
     cluster
 }
 
-async fn leave(cluster: &Cluster, index: usize) {
+pub(super) async fn leave(cluster: &Cluster, index: usize) {
     let other = cluster
         .members()
         .iter()
@@ -374,7 +374,6 @@ async fn an_older_copy_of_a_disk_at_another_url_costs_no_write() {
     original.kill9();
     ahead.kill9();
     behind.start();
-    says(&cluster, 2, "connecting to a member at other URLs").await;
     says(&cluster, 2, "no leader for").await;
     assert!(!behind.log_contains("elected leader"));
     // Nor may the two elect a leader if either loses its flag.
@@ -404,7 +403,6 @@ async fn a_mistyped_url_beside_a_lost_voter_can_be_corrected() {
     cluster.move_leader(0).await;
     (1..3).for_each(|index| cluster.member(index).kill9());
     start_at(&cluster, 1, &new_url(), &[]);
-    says(&cluster, 0, "connecting to a member at other URLs").await;
     says(&cluster, 1, "and is listed at").await;
     cluster.member(1).kill9();
     start(&cluster, &[1], &[]);

@@ -11,7 +11,7 @@ use super::by_join::{
 };
 use crate::beside_others;
 
-fn recover(cluster: &Cluster, index: usize) {
+pub(super) fn recover(cluster: &Cluster, index: usize) {
     let arguments = [
         "recover".as_ref(),
         "--data-dir".as_ref(),
@@ -100,7 +100,7 @@ async fn thaw_a_leader(is_restarted: bool) {
     eventually("the recovery is recorded", WAIT_TIMEOUT, async || {
         std::fs::read_to_string(&orders)
             .ok()
-            .filter(|it| it.contains(url))
+            .filter(|it| it.contains(&format!(r#""replacedAt":"{url}""#)))
     })
     .await;
     cluster.member(leader).resume();

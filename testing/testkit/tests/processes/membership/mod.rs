@@ -2,6 +2,8 @@
 
 mod by_join;
 mod by_join_after_recovery;
+mod by_join_beside_copies;
+mod by_join_with_failing_members;
 mod discovery_service;
 mod dns_bootstrap;
 mod joining;

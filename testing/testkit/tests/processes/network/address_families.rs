@@ -354,3 +354,58 @@ async fn an_outdated_peer_hosts_file_does_not_hide_dns() {
     let _accepts = machine.etcd("gateway", flags, &[], "ready to proxy").await;
     join_with_hosts_file(&machine, "10.39.0.2 m2.test\n127.0.0.9 m3.test\n").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn join_prefers_known_addresses_to_guessed_ones_while_the_name_server_is_silent() {
+    let _turn = beside_others().await;
+    // The lines of the hosts file end in CR.
+    let hosts = "10.39.0.9 other.test\r10.39.0.1 etcd.test\r";
+    let machine = Machine::new(hosts, "nameserver 10.39.0.2\n").await;
+    machine.shell("ip address add 10.0.2.15/24 dev far; ip route add default via 10.0.2.2; ip address add 192.168.0.5/32 dev lo");
+    let flags = format!(
+        "{} --join=etcd.test: --cluster-size=2 --auto-init --listen-peer-urls=http://10.39.0.1:2380
+        --listen-client-urls=http://192.168.0.5:2379,http://127.0.0.1:2379",
+        machine.identity("m2")
+    );
+    let _first = machine.etcd("m2", &flags, &[], "empty members").await;
+    let flags = format!(
+        "{} --join=etcd.test --cluster-size=2 --listen-peer-urls=http://192.168.0.5:2380 --listen-client-urls=http://0.0.0.0:3379",
+        machine.identity("m3")
+    );
+    let _second = machine.etcd("m3", &flags, &[], READY).await;
+    machine.etcdctl("put k v");
+    let members = machine.etcdctl("member list");
+    for url in ["http://192.168.0.5:2379", "http://10.39.0.1:3379"] {
+        assert!(members.contains(url), "{members}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn join_names_a_peer_url_that_two_machines_advertise_and_an_empty_variable() {
+    let _turn = beside_others().await;
+    let machine = Machine::new("", "").await;
+    let flags = "--join=127.0.0.1:2380 --initial-advertise-peer-urls=http://10.0.2.15:2380";
+    let _first = machine.member(2, "127.0.0.1", flags, "empty members").await;
+    let _second = machine
+        .member(
+            3,
+            "127.0.0.1",
+            flags,
+            "advertises http://10.0.2.15:2380 too",
+        )
+        .await;
+    let program = ferrite_program("etcd").display().to_string();
+    let outcome = machine.run(&[
+        "env",
+        "ETCD_JOIN=",
+        &program,
+        "--listen-client-urls=http://0.0.0.0:4379",
+    ]);
+    assert!(
+        outcome.text().contains("ETCD_JOIN is empty"),
+        "{}",
+        outcome.text()
+    );
+}

@@ -1,0 +1,73 @@
+//! The file `orders` of a member with `--join`. See `docs/reference/formats/join.md`.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use ferrite_lifecycle::record::Record;
+use ferrite_membership::ClusterId;
+
+use crate::disk::Disk;
+use crate::files::ORDERS_FILE;
+use crate::{DataDir, record_file};
+
+/// Returns what a member directory records for this cluster.
+///
+/// # Errors
+/// The I/O error.
+pub fn read(disk: &Disk, member_dir: &Path, cluster_id: ClusterId) -> io::Result<Record> {
+    let path = member_dir.join(ORDERS_FILE);
+    let found: Option<Record> = match record_file::read(disk, &path) {
+        Err(error) if error.kind() == ErrorKind::InvalidData => {
+            tracing::warn!(path = %path.display(), "the orders file is damaged; the member takes the cluster's size from the others");
+            None
+        }
+        found => found?,
+    };
+    Ok(found
+        .filter(|it| it.cluster_id == cluster_id)
+        .unwrap_or(Record {
+            cluster_id,
+            ..Record::default()
+        }))
+}
+
+/// Replaces the file. This blocks.
+///
+/// # Errors
+/// The I/O error.
+pub fn write(disk: &Disk, data_dir: &DataDir, record: &Record) -> io::Result<()> {
+    record_file::write(
+        disk,
+        &data_dir.member_dir().join(ORDERS_FILE),
+        record,
+        data_dir.no_fsync,
+    )
+}
+
+/// Returns the peer URLs with which a member directory has last run, if it records them.
+pub fn last_urls(member_dir: &Path) -> Option<Vec<String>> {
+    let mut record: Record =
+        record_file::read(&Disk::real(), &member_dir.join(ORDERS_FILE)).ok()??;
+    record.standing.addresses.pop()
+}
+
+/// Writes the file of a member whose cluster replaces the old one.
+///
+/// # Errors
+/// The I/O error.
+pub fn write_recovered(
+    disk: &Disk,
+    old_member_dir: &Path,
+    new_member_dir: &Path,
+    old_cluster_id: ClusterId,
+    new_cluster_id: ClusterId,
+) -> io::Result<()> {
+    let record = Record {
+        cluster_id: new_cluster_id,
+        orders: read(disk, old_member_dir, old_cluster_id)?
+            .orders
+            .after_recovery(old_cluster_id),
+        ..Record::default()
+    };
+    record_file::write(disk, &new_member_dir.join(ORDERS_FILE), &record, false)
+}

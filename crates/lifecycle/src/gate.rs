@@ -1,0 +1,83 @@
+//! With which processes a running member exchanges raft messages. The [machine](crate::machine) makes this value, and the transport obeys it.
+
+use std::collections::BTreeSet;
+
+use ferrite_membership::Cluster;
+use ferrite_proto::MemberId;
+
+use crate::history::Introduction;
+use crate::record::Places;
+use crate::succession::{is_misplaced, real_urls, same_urls};
+
+/// The default is the gate of a member with static flags, which admits what etcd admits.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Gate {
+    /// The member has `--join`.
+    pub(crate) joins: bool,
+    /// It has executed `--force-new-cluster`, so members that it has never known may lead the old cluster.
+    pub(crate) is_forced: bool,
+    /// It stays out of its cluster.
+    pub(crate) is_closed: bool,
+    /// It must not lead. A sole voter needs no connection to serve.
+    pub(crate) is_held: bool,
+    pub(crate) routes: Places,
+    /// The other members that had `--join` when they last answered.
+    pub(crate) joiners: BTreeSet<MemberId>,
+    /// The IDs that this member does not know, and a listed one does.
+    pub(crate) vouched: BTreeSet<MemberId>,
+}
+
+impl Gate {
+    /// The URLs to use instead of those in the applied membership. An empty list allows no connection.
+    pub fn routes(&self) -> &Places {
+        &self.routes
+    }
+
+    /// Whether the member must neither campaign nor lead.
+    pub fn is_held(&self) -> bool {
+        self.is_held
+    }
+
+    /// The URLs at which a member with this applied membership reaches another one.
+    pub fn urls_of(&self, cluster: &Cluster, id: MemberId) -> Option<Vec<String>> {
+        let route = self.routes.get(&id).cloned();
+        route.or_else(|| cluster.member(id).map(real_urls))
+    }
+
+    /// Whether a request of the member `from` is served, which names these peer URLs. Only with `--join` are they those at which it runs.
+    pub fn admits(
+        &self,
+        cluster: &Cluster,
+        from: MemberId,
+        sender: Introduction,
+        urls: &[String],
+    ) -> bool {
+        let has_flag = self.joins && sender.joins;
+        match self.urls_of(cluster, from) {
+            _ if self.is_closed => false,
+            // The transport tells it of its removal, and drops its messages.
+            _ if cluster.is_removed(from) => true,
+            None if has_flag => false,
+            None if self.joins || (self.is_forced && sender.history.parent_mark.is_none()) => {
+                self.vouched.contains(&from)
+            }
+            Some(place) if has_flag => same_urls(&place, urls),
+            Some(place) if self.joiners.contains(&from) => {
+                same_urls(&place, urls) && !is_misplaced(cluster, from, urls)
+            }
+            _ => true,
+        }
+    }
+
+    /// Whether the member `to` must refuse requests if it has lost `--join`, because one of the two runs at a URL that is not applied.
+    pub fn has_moved_for(
+        &self,
+        cluster: &Cluster,
+        own: (MemberId, &[String]),
+        to: MemberId,
+    ) -> bool {
+        let has_moved = |urls: &Vec<String>| is_misplaced(cluster, to, urls);
+        self.joiners.contains(&to)
+            && (self.routes.get(&to).is_some_and(has_moved) || is_misplaced(cluster, own.0, own.1))
+    }
+}

@@ -1,0 +1,108 @@
+//! A running process as its answer shows it, and whom it takes for its members.
+
+use ferrite_injected_bugs::injected_bug;
+use ferrite_proto::{LogIndex, MemberId};
+
+use super::addresses::address_of;
+use crate::answer::{Answer, Answers, Running};
+use crate::record::{Listing, Places, Standing};
+use crate::succession::{real_urls, same_urls};
+
+/// The URLs of a member whose address another one has taken.
+pub(super) fn displaced_urls(id: MemberId) -> Vec<String> {
+    vec![format!("unix://moved-{id:x}:0")]
+}
+
+/// A running process.
+#[derive(Debug, Clone)]
+pub(crate) struct Process<'a> {
+    pub(crate) id: MemberId,
+    pub(crate) urls: Vec<String>,
+    /// What it states, or else what follows from its membership.
+    pub(crate) standing: Standing,
+    pub(crate) running: &'a Running,
+}
+
+impl<'a> Process<'a> {
+    /// Returns the process that has answered at `url`, if that is one of its own.
+    pub(crate) fn at(url: &String, running: &'a Running) -> Option<Process<'a>> {
+        let (role, cluster) = (running.role(), &running.cluster);
+        let (id, urls) = match &running.joiner {
+            Some(it) => (role?.id, it.peer_urls.clone()),
+            None => (cluster.members.values())
+                .map(|it| (it.id, real_urls(it)))
+                .find(|(id, urls)| urls.contains(url) && role.is_none_or(|role| role.id == *id))?,
+        };
+        let stated = running.joiner.as_ref().and_then(|it| it.standing.clone());
+        let standing = stated.unwrap_or_else(|| Standing {
+            listing: Listing::of(cluster, role.map_or(LogIndex::ZERO, |it| it.applied)),
+            addresses: vec![urls.clone()],
+            instance: address_of(&urls) ^ id.0,
+            ..Standing::default()
+        });
+        urls.contains(url).then_some(Process {
+            id,
+            urls,
+            standing,
+            running,
+        })
+    }
+
+    pub(crate) fn joins(&self) -> bool {
+        self.running.joiner.is_some()
+    }
+
+    /// Whether it has `--join` and runs Ferrite 0.3.0, which agrees to any move.
+    pub(super) fn is_older(&self) -> bool {
+        self.running
+            .joiner
+            .as_ref()
+            .is_some_and(|it| it.standing.is_none())
+    }
+
+    pub(super) fn proposed(&self) -> Option<&Places> {
+        Some(&self.running.joiner.as_ref()?.proposed).filter(|it| !it.is_empty())
+    }
+
+    pub(crate) fn url(&self) -> String {
+        self.urls.first().cloned().unwrap_or_default()
+    }
+
+    /// Whether it expects its own ID at another address.
+    pub(crate) fn is_misplaced(&self) -> bool {
+        self.standing
+            .place(self.id)
+            .is_some_and(|place| !same_urls(place, &self.urls))
+    }
+
+    /// Whether it expects the other process where that runs.
+    pub(crate) fn lists(&self, other: &Process<'_>) -> bool {
+        self.standing.expects(other.id, &other.urls)
+    }
+
+    /// The same, or where the other one comes from.
+    pub(crate) fn accepts(&self, other: &Process<'_>) -> bool {
+        self.standing.place(other.id).is_some_and(|place| {
+            let addresses = &other.standing.addresses;
+            let has_moved = other.is_misplaced() || addresses.len() > 1;
+            addresses.iter().any(|it| same_urls(it, place))
+                || other.standing.expects(other.id, place)
+                || (has_moved && *place == displaced_urls(other.id))
+                || injected_bug!("any-address-is-accepted")
+        })
+    }
+}
+
+/// The running processes among these answers.
+pub(crate) fn processes(answers: &Answers) -> Vec<Process<'_>> {
+    let mut found: Vec<Process<'_>> = Vec::new();
+    for (url, answer) in answers {
+        if let Answer::Running(running) = answer
+            && let Some(process) = Process::at(url, running)
+            && found.iter().all(|it| it.urls != process.urls)
+        {
+            found.push(process);
+        }
+    }
+    found
+}

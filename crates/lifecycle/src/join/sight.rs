@@ -1,0 +1,253 @@
+//! Which of the processes with its cluster's ID a member believes.
+//!
+//! A process is *listed* if it runs where this member expects its ID. Any other one is a *bystander*. It may be a member that has
+//! moved or joined, or belong to a copy of the cluster. So a higher applied index proves nothing by itself.
+
+use std::collections::BTreeSet;
+
+use ferrite_injected_bugs::injected_bug;
+use ferrite_proto::MemberId;
+
+use super::process::{Process, processes};
+use super::search::joiners;
+use crate::answer::{Answer, Answers, Running, running_at};
+use crate::directory::Identity;
+use crate::flags::is_other_token;
+use crate::record::{Listing, Standing};
+use crate::succession::same_urls;
+
+/// Whether so many listed voters state the removal of a member that the rest is no quorum. `refusing` have told its transport so.
+pub(crate) fn is_removed(
+    own: Identity,
+    standing: &Standing,
+    answers: &Answers,
+    refusing: &BTreeSet<MemberId>,
+) -> bool {
+    let says_so = |it: &Running| {
+        it.cluster.id == own.cluster_id
+            && it.history.continues(own.history)
+            && it.cluster.is_removed(own.member_id)
+    };
+    let Listing { voters, .. } = &standing.listing;
+    // A log that names no voter holds no write.
+    if voters.is_empty() || injected_bug!("bystander-removes") {
+        return answers.values().filter_map(Answer::running).any(says_so);
+    }
+    let urls = |id| standing.place(id).map_or(&[][..], Vec::as_slice);
+    let states = |id| refusing.contains(&id) || running_at(answers, urls(id)).is_some_and(says_so);
+    let has_no_log = |id| {
+        urls(id)
+            .iter()
+            .any(|url| answers.get(url).and_then(Answer::request).is_some())
+    };
+    voters.iter().any(|id| states(*id))
+        && !standing
+            .listing
+            .is_quorum(|id| !states(id) && !has_no_log(id))
+}
+
+/// A running member, and the processes that have answered it.
+#[derive(Debug)]
+pub(crate) struct Sight<'a> {
+    pub(crate) own: Process<'a>,
+    /// Raft knows a leader.
+    pub(crate) has_leader: bool,
+    /// Without those that the token keeps apart from this one.
+    pub(crate) others: Vec<Process<'a>>,
+    /// A URL of the cluster that this member cannot move into because of its token.
+    pub(super) other_token_at: Option<String>,
+    answers: &'a Answers,
+}
+
+impl<'a> Sight<'a> {
+    /// The answers must be those of the member's own cluster and history.
+    pub(crate) fn new(own: Process<'a>, has_leader: bool, answers: &'a Answers) -> Sight<'a> {
+        let mut others = processes(answers);
+        let token = |it: &Process<'_>| it.running.role()?.token;
+        let listed = others.iter().chain([&own]).filter(|it| own.lists(it));
+        let tokens: Vec<u64> = listed.filter_map(|it| it.running.voter_token()).collect();
+        let is_foreign = |it: &Process<'_>| {
+            it.joins() && it.is_misplaced() && is_other_token(token(it), tokens.clone())
+        };
+        let other_token_at = others
+            .iter()
+            .find(|it| is_foreign(&own) && own.lists(it))
+            .map(Process::url);
+        match other_token_at {
+            Some(_) => others.retain(|it| token(it) == token(&own)),
+            None => others.retain(|it| !is_foreign(it)),
+        }
+        Sight {
+            own,
+            has_leader,
+            others,
+            other_token_at,
+            answers,
+        }
+    }
+
+    /// The listed processes that take this one for their member too.
+    pub(crate) fn peers(&self) -> impl Iterator<Item = &Process<'a>> {
+        self.others
+            .iter()
+            .filter(|it| self.own.lists(it) && it.accepts(&self.own))
+    }
+
+    /// Whether a process with the log of this ID is at its listed address. It may still be starting.
+    pub(super) fn is_occupied(&self, id: MemberId) -> bool {
+        let mut starting = joiners(self.answers)
+            .filter(|(url, _)| matches!(self.answers.get(*url), Some(Answer::Starting(_))));
+        self.others
+            .iter()
+            .chain([&self.own])
+            .any(|it| it.id == id && self.own.lists(it))
+            || starting.any(|(_, it)| {
+                it.identity.is_some_and(|it| it.member_id == id)
+                    && self.own.standing.expects(id, &it.peer_urls)
+                    && self.other_token_at.is_none()
+            })
+    }
+
+    /// Whether the cluster that this member lists has a leader, or enough voters to elect one.
+    pub(super) fn has_own_cluster(&self) -> bool {
+        let has_left = |id| {
+            self.others
+                .iter()
+                .any(|it| it.id == id && self.own.lists(it) && !it.accepts(&self.own))
+        };
+        self.has_leader
+            || self.peers().any(|it| it.running.is_led())
+            || self
+                .own
+                .standing
+                .listing
+                .is_quorum(|id| self.is_occupied(id) && !has_left(id))
+    }
+
+    /// The instances that ask for the place of a process which is still there.
+    pub(crate) fn doubles(&self) -> Vec<u64> {
+        let all = self.others.iter().chain([&self.own]);
+        all.filter(|it| it.is_misplaced() && !self.own.lists(it) && self.is_occupied(it.id))
+            .map(|it| it.standing.instance)
+            .collect()
+    }
+
+    /// Whether a process, this member or a peer has seen that process beside its original.
+    pub(super) fn is_copy(&self, process: &Process<'_>) -> bool {
+        let has_seen = |it: &Process<'_>| it.standing.copies.contains(&process.standing.instance);
+        (has_seen(process) || has_seen(&self.own) || self.peers().any(has_seen))
+            && !injected_bug!("copy-is-forgotten")
+    }
+
+    /// The process whose membership this member takes, because its own log cannot tell it where the cluster is.
+    pub(crate) fn informant(&self) -> Option<&Process<'a>> {
+        let own = &self.own.standing;
+        if !own.agreed.is_empty() {
+            return self.past_agreement();
+        }
+        let newer = || {
+            self.others
+                .iter()
+                .filter(|it| !self.has_leader && it.standing.listing.index > own.listing.index)
+        };
+        // etcd states no index, so it can only name the process to believe.
+        let is_named = |other| {
+            self.peers()
+                .any(|it| it.running.role().is_none() && it.lists(other))
+        };
+        let is_lost = !self.has_own_cluster();
+        let follows =
+            |it| (self.own.lists(it) || is_named(it) || is_lost) && self.is_continued_by(it);
+        let is_confirmed = |other: &Process<'_>| {
+            let place = other.standing.place(self.own.id);
+            let agrees = |it: &Process<'_>| {
+                self.own.lists(it)
+                    && it.standing.agreed.is_empty()
+                    && it.standing.place(self.own.id) == place
+            };
+            place.is_some()
+                && agrees(other)
+                && !own
+                    .listing
+                    .is_quorum(|id| !newer().any(|it| it.id == id && agrees(it)))
+        };
+        newer()
+            .filter(|it| follows(*it) || is_confirmed(it) || injected_bug!("newest-is-believed"))
+            .max_by_key(|it| (self.own.lists(it), it.standing.listing.index))
+    }
+
+    /// Whether the other process takes this one for its member, and has all changes and moves in its past that this one has.
+    ///
+    /// Two logs of one history can only part at a move of all voters. Their terms and indexes do not show it, because both count on.
+    fn is_continued_by(&self, other: &Process<'_>) -> bool {
+        let (own, its) = (&self.own.standing, &other.standing);
+        other.accepts(&self.own)
+            && its.listing.continues(&own.listing)
+            && (own.moves.iter().all(|it| its.moves.contains(it))
+                || injected_bug!("moves-are-not-compared"))
+    }
+
+    /// A voter of the agreed move that has a leader without that agreement. It has completed the move, or the move has never begun.
+    fn past_agreement(&self) -> Option<&Process<'a>> {
+        let term = |it: &Process<'_>| it.running.role().map(|role| role.term);
+        self.peers().find(|it| {
+            self.own.standing.listing.voters.contains(&it.id)
+                && it.joins()
+                && !it.is_older()
+                && it.standing.agreed.is_empty()
+                && it.proposed().is_none()
+                && it.running.is_led()
+                && term(it) >= term(&self.own)
+        })
+    }
+
+    /// The IDs that this member does not know, and that a process which it believes does.
+    pub(crate) fn vouched(&self, believes_bystanders: bool) -> BTreeSet<MemberId> {
+        let is_lost = believes_bystanders && !self.has_own_cluster();
+        let bystanders = self
+            .others
+            .iter()
+            .filter(|it| is_lost && !it.joins() && it.lists(&self.own));
+        let named = self
+            .peers()
+            .chain(bystanders)
+            .flat_map(|it| it.standing.listing.places.keys());
+        named
+            .copied()
+            .filter(|id| !self.own.standing.listing.knows(*id))
+            .collect()
+    }
+
+    /// A process which shows that the disk of this sole voter is from before its cluster grew.
+    pub(crate) fn outgrown_by(&self) -> Option<&Process<'a>> {
+        let (own, role) = (&self.own.standing.listing, self.own.running.role()?);
+        self.others.iter().find(|it| {
+            let its = &it.standing.listing;
+            // A learner may apply its promotion before the leader does.
+            let may_be_ahead = its.index <= role.log_end.1
+                && its.voters.iter().all(|id| own.knows(*id))
+                && it.running.role().is_none_or(|it| it.term == role.term);
+            own.voters.iter().eq([&self.own.id])
+                && its.voters.len() > 1
+                && it
+                    .standing
+                    .places()
+                    .any(|(_, urls)| same_urls(urls, &self.own.urls))
+                && its.continues(own)
+                && !may_be_ahead
+                && !injected_bug!("rolled-back-voter-serves")
+        })
+    }
+
+    /// The processes that have a leader, and with which this member exchanges no messages.
+    pub(crate) fn rivals(&self) -> impl Iterator<Item = &Process<'a>> {
+        let leader = |it: &Process<'_>| it.running.role().map(|role| (role.term, role.leader));
+        let has_own = self.has_own_cluster();
+        self.others.iter().filter(move |it| {
+            let (listed, accepts) = (self.own.lists(it), it.accepts(&self.own));
+            // One of two members with the same leader may have applied a change first.
+            let is_peer = (listed || accepts) && leader(it) == leader(&self.own);
+            it.running.is_led() && !is_peer && !(accepts && (listed || has_own))
+        })
+    }
+}

@@ -1,0 +1,207 @@
+//! Keeps the standing of a running member current, and derives its gate from that.
+
+use std::sync::Arc;
+
+use ferrite_injected_bugs::injected_bug;
+use ferrite_membership::Cluster;
+use ferrite_proto::{LogIndex, MemberId};
+
+use super::state::Machine;
+use crate::answer::{Answers, Running};
+use crate::gate::Gate;
+use crate::join::process::Process;
+use crate::join::sight::Sight;
+use crate::observation::Observation;
+use crate::record::{Listing, Places, remember};
+use crate::succession::is_misplaced;
+
+impl Machine {
+    /// Records a listing. A higher index alone is worth no write.
+    pub(super) fn note_listing(&mut self, listing: Listing) {
+        if !listing.has_same_members(&self.record.standing.listing) {
+            self.record.standing.listing = listing;
+        }
+    }
+
+    /// Takes what the member's own log has told it.
+    pub(super) fn follow_log(&mut self, seen: &Observation) {
+        self.record.owner = Some(seen.identity);
+        self.note_listing(self.listing(seen.id(), &seen.cluster, seen.applied.1));
+        let (standing, own_urls) = (&mut self.record.standing, &self.settings.peer_urls);
+        if standing.listing.voters.len() > 1 {
+            self.record.outgrown_at = None;
+        }
+        let has_arrived = standing
+            .agreed
+            .iter()
+            .map(|(id, urls)| (*id, urls))
+            .chain([(seen.id(), own_urls)])
+            .all(|(id, urls)| !is_misplaced(&seen.cluster, id, urls));
+        if seen.settled_leader().is_some()
+            && seen.applied.1 >= standing.listing.index
+            && has_arrived
+        {
+            standing.agreed.clear();
+            standing.addresses = vec![own_urls.clone()];
+            standing.copies.retain(|it| *it != standing.instance);
+        }
+    }
+
+    pub(super) fn sight<'a>(
+        &self,
+        seen: &Observation,
+        own: &'a Running,
+        answers: &'a Answers,
+    ) -> Sight<'a> {
+        let own = Process {
+            id: seen.id(),
+            urls: self.settings.peer_urls.clone(),
+            standing: self.standing(seen),
+            running: own,
+        };
+        Sight::new(own, seen.has_leader(), answers)
+    }
+
+    /// Takes what the processes of the own cluster and history have answered.
+    pub(super) fn follow_answers(&mut self, seen: &Observation, own: &Running, answers: &Answers) {
+        let sight = self.sight(seen, own, answers);
+        if let Some(its) = sight.informant().map(|it| &it.standing) {
+            if its.listing.index > sight.own.standing.listing.index {
+                self.note_listing(its.listing.clone());
+            }
+            self.record.standing.agreed.clear();
+            if its.agreed.is_empty() {
+                self.record.standing.moves.clone_from(&its.moves);
+            }
+        }
+        let sight = self.sight(seen, own, answers);
+        self.note_copies(&sight);
+        let sight = self.sight(seen, own, answers);
+        self.run.proposed.clear();
+        match sight.proposal().filter(|_| !self.stays_out()) {
+            Some(it) if it.is_agreed => {
+                self.record.standing.agreed = it.places;
+                remember(&mut self.record.standing.moves, it.digest);
+                self.run.welcoming.clear();
+            }
+            Some(it) => self.run.proposed = it.places,
+            None => {}
+        }
+        let sight = self.sight(seen, own, answers);
+        for other in sight
+            .others
+            .iter()
+            .filter(|it| it.id != seen.id() && sight.own.lists(it))
+        {
+            match sight.is_welcomed_by(other) {
+                true => self.run.welcoming.insert(other.id),
+                false => self.run.welcoming.remove(&other.id),
+            };
+        }
+        // The leader's log becomes that of this member, and so does its past.
+        if let Some(leader) = sight
+            .peers()
+            .find(|it| it.id == seen.leader && it.running.is_led())
+        {
+            for digest in &leader.standing.moves {
+                remember(&mut self.record.standing.moves, *digest);
+            }
+        }
+        self.note_flags(&sight);
+    }
+
+    /// A process that sees its own original is a copy. Others must see both twice, because one process can move during a search.
+    fn note_copies(&mut self, sight: &Sight<'_>) {
+        let (standing, doubles) = (&mut self.record.standing, sight.doubles());
+        for instance in &doubles {
+            if *instance == standing.instance || self.run.doubles.contains(instance) {
+                remember(&mut standing.copies, *instance);
+            }
+        }
+        self.run.doubles = doubles;
+    }
+
+    /// Records which members have `--join`. The listed process decides that for its ID.
+    pub(super) fn note_flags(&mut self, sight: &Sight<'_>) {
+        let has_flag = |id: &MemberId| {
+            let mut claimants = sight
+                .others
+                .iter()
+                .filter(|it| it.id == *id && sight.own.accepts(it));
+            match claimants.clone().find(|it| sight.own.lists(it)) {
+                Some(listed) => listed.joins(),
+                None => self.record.joiners.contains(id) || claimants.any(Process::joins),
+            }
+        };
+        let others = sight
+            .own
+            .standing
+            .listing
+            .places
+            .keys()
+            .filter(|id| **id != sight.own.id);
+        self.record.joiners = others.copied().filter(has_flag).collect();
+    }
+
+    /// Derives the gate of the member `id`, which has this applied membership.
+    pub(super) fn set_gate(&mut self, id: MemberId, applied: &Cluster, has_leader: bool) {
+        let mut gate = Gate {
+            is_forced: self.gate.is_forced,
+            vouched: self.run.vouched.clone(),
+            ..Gate::default()
+        };
+        if self.joins() {
+            let standing = &self.record.standing;
+            // A member that `member update` has misplaced keeps its connections, so that its leader can undo that.
+            let is_mover = standing.place(id).is_some()
+                && !standing.expects(id, &self.settings.peer_urls)
+                && !has_leader;
+            let listens =
+                self.run.listens_until.is_some() && standing.listing.voters.iter().eq([&id]);
+            gate.joins = true;
+            gate.joiners.clone_from(&self.record.joiners);
+            gate.is_closed = self.stays_out() || self.has_unstored_agreement();
+            gate.is_held = gate.is_closed || is_mover || listens;
+            gate.routes = self.routes(id, applied, is_mover);
+            if gate.is_closed {
+                let ids = applied.members.keys().chain(standing.listing.places.keys());
+                gate.routes.extend(ids.map(|id| (*id, Vec::new())));
+            }
+        }
+        if gate != *self.gate {
+            self.gate = Arc::new(gate);
+        }
+    }
+
+    fn routes(&self, own_id: MemberId, applied: &Cluster, is_mover: bool) -> Places {
+        let standing = &self.record.standing;
+        let has_moved = is_mover || is_misplaced(applied, own_id, &self.settings.peer_urls);
+        if !has_moved
+            && standing.agreed.is_empty()
+            && standing
+                .listing
+                .has_same_members(&Listing::of(applied, LogIndex::ZERO))
+        {
+            return Places::new();
+        }
+        let route = |id: &MemberId| {
+            let is_welcome = self.run.welcoming.contains(id);
+            let is_open = match self.record.joiners.contains(id) {
+                _ if !standing.agreed.is_empty() => {
+                    !is_mover && (is_welcome || injected_bug!("agreement-is-not-awaited"))
+                }
+                true => !is_mover,
+                // A member without `--join` counts every message, so it gets none from an address that it does not list.
+                false => is_welcome || !has_moved,
+            };
+            let urls = standing.place(*id).filter(|_| is_open);
+            (*id, urls.cloned().unwrap_or_default())
+        };
+        let ids = standing
+            .listing
+            .places
+            .keys()
+            .chain(&standing.listing.removed);
+        ids.filter(|id| **id != own_id).map(route).collect()
+    }
+}

@@ -1,0 +1,327 @@
+//! The events of a start.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ferrite_membership::Cluster;
+use ferrite_proto::LogIndex;
+
+use super::state::{Machine, Phase};
+use crate::answer::{Answer, Answers, Plan, Request, Starting};
+use crate::directory::Identity;
+use crate::flags::Flags;
+use crate::join::process::processes;
+use crate::join::replacement::rivals;
+use crate::join::search::{Found, Scope, Search};
+use crate::join::sight::is_removed;
+use crate::join::{bootstrap, newcomer};
+use crate::record::{Listing, Record};
+use crate::start::{self, Directory, LISTEN_TIME, Step};
+
+/// An order to bootstrap ends this long after its last request, so that it cannot act when its operator has gone.
+const ORDER_LIFETIME: Duration = Duration::from_secs(3);
+
+/// What an attempt without a usable log has found out.
+#[derive(Debug)]
+pub struct Survey<'a> {
+    /// The flags.
+    pub flags: &'a Flags,
+    /// The data directory.
+    pub directory: Directory,
+    /// It has lost its log by a fault, and not by a removal.
+    pub is_damaged: bool,
+    /// `--auto-init`.
+    pub auto_init: bool,
+    /// A random number, if the system has given one.
+    pub random: Option<u64>,
+    /// The time since any fixed moment.
+    pub now: Duration,
+}
+
+/// What that attempt does.
+#[derive(Debug)]
+pub enum StartAction {
+    /// A step into the cluster that has given these answers.
+    Enter(Step, Answers),
+    /// A step towards a new cluster.
+    Bootstrap(bootstrap::Step),
+}
+
+/// A member that is about to run.
+#[derive(Debug)]
+pub struct Beginning<'a> {
+    /// Its IDs and its history.
+    pub identity: Identity,
+    /// Its applied membership, and the index of that.
+    pub applied: (&'a Cluster, LogIndex),
+    /// The cluster that it has bootstrapped or joined in this start.
+    pub entered: Option<&'a Cluster>,
+    /// This start or an earlier one has executed `--force-new-cluster`.
+    pub is_forced: bool,
+    /// What its data directory records.
+    pub record: Record,
+    /// The time since any fixed moment.
+    pub now: Duration,
+}
+
+/// Why an order to bootstrap is refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum InitRefusal {
+    /// Its flags say how it bootstraps.
+    #[error("this member runs without --join")]
+    NoFlag,
+    /// It belongs to a cluster.
+    #[error("this member has data")]
+    HasData,
+    /// Another member does.
+    #[error("the member at {0} has data, or had it since this member was started")]
+    DataAt(String),
+}
+
+impl Machine {
+    /// What a starting member says about itself. An ordinary restart with static flags says nothing.
+    pub fn starting(&self) -> Option<&Starting> {
+        self.start.statement.as_ref()
+    }
+
+    /// The new cluster that this member proposes, or is promised to.
+    pub fn plan(&self) -> Option<&Plan> {
+        self.start.plan.as_ref()
+    }
+
+    /// The URLs of the members that have called.
+    pub fn callers(&self) -> Vec<String> {
+        self.contacts.callers.iter().cloned().collect()
+    }
+
+    /// An attempt has found a log, and has not read it. A volume may have been mounted since the last one.
+    pub fn found_log(&mut self, identity: Option<Identity>) {
+        match &self.start.statement {
+            None if !self.joins() => {}
+            // The last attempt has found that this log is lost. Until this one decides, that statement holds.
+            Some(it) if self.joins() && !it.is_empty && it.request.is_some() => {}
+            _ => self.needs_others(identity),
+        }
+    }
+
+    /// An attempt has found a log with which it cannot run by itself.
+    pub fn needs_others(&mut self, identity: Option<Identity>) {
+        self.require(Phase::Starting);
+        self.start.statement = Some(Starting {
+            joiner: self.joiner(identity),
+            ..Starting::default()
+        });
+    }
+
+    /// An attempt has found no usable log. An empty directory may hold a promise; a plan that this process coordinates has no file.
+    pub fn found_no_log(&mut self, is_empty: bool, promise: Option<Plan>) {
+        self.require(Phase::Starting);
+        if is_empty {
+            let own = self
+                .start
+                .plan
+                .take()
+                .filter(|it| it.coordinator == self.settings.name);
+            self.start.plan = promise.or(own);
+        }
+        // The leader counts on a spare whose request stands.
+        let request = self.start.statement.take().and_then(|it| it.request);
+        self.start.statement = Some(Starting {
+            is_empty,
+            request: request.filter(|_| self.joins()),
+            joiner: self.joiner(None),
+            is_older: false,
+        });
+    }
+
+    /// An attempt has read the record of a data directory that it cannot recover.
+    pub fn found_record(&mut self, record: Record) {
+        self.require(Phase::Starting);
+        self.record = record;
+    }
+
+    /// The member has passed its checks, and sends this request. Without one, it withdraws the last.
+    pub fn requesting(&mut self, request: Option<Request>) {
+        if let Some(statement) = &mut self.start.statement {
+            statement.request = request;
+        }
+    }
+
+    /// The member has begun to coordinate a plan, or has given its plan or promise up.
+    pub fn planned(&mut self, plan: Option<Plan>) {
+        self.require(Phase::Starting);
+        self.start.plan = plan;
+    }
+
+    /// An operator orders a member that serves no clients to bootstrap.
+    ///
+    /// # Errors
+    /// [`InitRefusal`].
+    pub fn ordered_to_bootstrap(&mut self, now: Duration) -> Result<(), InitRefusal> {
+        let has_data = match self.phase {
+            Phase::Starting => self.starting().is_some_and(|it| !it.is_empty),
+            Phase::Running => self.run.is_restart,
+        };
+        let outcome = match &self.start.data_at {
+            _ if !self.joins() => Err(InitRefusal::NoFlag),
+            _ if has_data => Err(InitRefusal::HasData),
+            Some(url) => Err(InitRefusal::DataAt(url.clone())),
+            None => Ok(()),
+        };
+        self.start.ordered_until = outcome.is_ok().then_some(now + ORDER_LIFETIME);
+        outcome
+    }
+
+    /// The questions of an attempt with `--join`. A member whose log is sound has an identity.
+    pub fn begin_search(&mut self, identity: Option<Identity>) -> Search {
+        self.require(Phase::Starting);
+        let scope = identity.map_or(Scope::Any, |it| Scope::Cluster(it.cluster_id));
+        let mut search = self
+            .contacts
+            .search(&self.settings.peer_urls, self.settings.run, scope);
+        match identity {
+            Some(_) => search.add(
+                self.record
+                    .standing
+                    .places()
+                    .flat_map(|(_, urls)| urls.clone()),
+                scope,
+            ),
+            None => search.add(self.contacts.other_caller.clone(), Scope::Listing),
+        }
+        search.add(
+            self.record.trusted.clone(),
+            Scope::Cluster(self.record.cluster_id),
+        );
+        search
+    }
+
+    /// The search of a member with a damaged database has ended. Returns whether its ID is removed.
+    pub fn searched_for_donors(&mut self, own: Identity, found: &Found, now: Duration) -> bool {
+        let mut donors = processes(&found.answers);
+        donors.retain(|it| {
+            it.running.cluster.id == own.cluster_id
+                && it.standing.expects(own.member_id, &self.settings.peer_urls)
+        });
+        let is_donor = |url: &String| donors.iter().any(|it| it.urls.contains(url));
+        self.contacts
+            .note(found, now, self.settings.pause_max(), is_donor);
+        donors.is_empty()
+            && is_removed(own, &self.record.standing, &found.answers, &BTreeSet::new())
+    }
+
+    /// The questions of an attempt without a usable log have ended.
+    pub fn surveyed(&mut self, survey: &Survey<'_>, found: Found) -> StartAction {
+        self.require(Phase::Starting);
+        let (step, answers) = match self.joins() {
+            true => self.step_of_newcomer(survey, &found),
+            false => (
+                start::decide(survey.flags, survey.directory, &found.answers),
+                found.answers.clone(),
+            ),
+        };
+        if !matches!(step, Step::Rejoin { .. }) {
+            self.requesting(None);
+        }
+        match self.step_to_bootstrap(survey, &found.answers) {
+            Some(step) => StartAction::Bootstrap(step),
+            None => StartAction::Enter(step, answers),
+        }
+    }
+
+    fn step_of_newcomer(&mut self, survey: &Survey<'_>, found: &Found) -> (Step, Answers) {
+        let own = self.joiner(None).unwrap_or_default();
+        let selected = newcomer::select(&own, self.record.trusted.as_ref(), &found.answers);
+        let answers = selected.clone().unwrap_or_default();
+        let cluster_at = |url: &String| answers.get(url).and_then(Answer::cluster_id);
+        let rival = rivals(&answers, self.start.sees_rivals).and_then(|(_, url)| cluster_at(url));
+        self.start.sees_rivals = rival.is_some();
+        let is_shared = |url: &String| {
+            answers.contains_key(url) && (rival.is_none() || cluster_at(url) != rival)
+        };
+        self.contacts
+            .note(found, survey.now, self.settings.pause_max(), is_shared);
+        let mut step = match selected {
+            Ok(_) => newcomer::decide(survey.flags, survey.directory, &answers, rival.is_some()),
+            Err(obstacle) => Step::Wait(obstacle),
+        };
+        if self
+            .settings
+            .join
+            .as_ref()
+            .is_some_and(|it| !it.replaces_lost_id)
+        {
+            let is_given_up = survey.is_damaged || self.record.trusted.is_some();
+            step = newcomer::without_auto_rejoin(step, is_given_up, &answers);
+        }
+        (step, answers)
+    }
+
+    /// Returns `None` if the member must enter a cluster that exists.
+    fn step_to_bootstrap(
+        &mut self,
+        survey: &Survey<'_>,
+        answers: &Answers,
+    ) -> Option<bootstrap::Step> {
+        let own = self
+            .joiner(None)
+            .filter(|_| survey.directory == Directory::Empty)?;
+        let start = &mut self.start;
+        start.has_seen_cluster |= answers.values().any(|it| it.running().is_some());
+        let is_ordered =
+            survey.auto_init || start.ordered_until.is_some_and(|end| survey.now < end);
+        let order = survey
+            .random
+            .filter(|_| is_ordered && !start.has_seen_cluster);
+        match bootstrap::decide(&own, order, answers) {
+            bootstrap::Step::Wait(_) if start.has_seen_cluster && own.plan.is_none() => None,
+            bootstrap::Step::Enter(url) => {
+                start.data_at = own.plan.is_none().then_some(url);
+                None
+            }
+            step => {
+                start.data_at = None;
+                Some(step)
+            }
+        }
+    }
+
+    /// The start has succeeded.
+    pub fn started(&mut self, beginning: Beginning<'_>) {
+        self.require(Phase::Starting);
+        let Beginning {
+            identity,
+            applied: (cluster, index),
+            entered,
+            is_forced,
+            mut record,
+            now,
+        } = beginning;
+        (self.phase, self.start.plan, self.stored) = (Phase::Running, None, record.clone());
+        self.run.is_restart = entered.is_none();
+        Arc::make_mut(&mut self.gate).is_forced = is_forced;
+        if !self.joins() {
+            return;
+        }
+        if !record.belongs_to(identity) {
+            (record.standing, record.outgrown_at, record.trusted) = Default::default();
+        }
+        if let Some(entered) = entered {
+            // The log has an entry for each member.
+            record.standing.listing = Listing::of(entered, LogIndex(entered.members.len() as u64));
+        }
+        self.record = Record {
+            owner: Some(identity),
+            ..record
+        };
+        self.note_listing(self.listing(identity.member_id, cluster, index));
+        self.record.standing.arrive(
+            identity.member_id,
+            &self.settings.peer_urls,
+            self.settings.run,
+        );
+        self.run.listens_until = self.run.is_restart.then_some(now + LISTEN_TIME);
+        self.set_gate(identity.member_id, cluster, false);
+    }
+}

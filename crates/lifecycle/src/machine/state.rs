@@ -1,0 +1,285 @@
+//! The fields of the machine, what it states, and the events of both phases.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ferrite_injected_bugs::invariant;
+use ferrite_membership::Cluster;
+use ferrite_proto::{LogIndex, MemberId};
+
+use super::contacts::Contacts;
+use super::event::{Call, Outsider, Settings, View};
+use crate::answer::{Joiner, Plan, Program, Running, Starting};
+use crate::directory::Identity;
+use crate::gate::Gate;
+use crate::join::health::Health;
+use crate::join::hindrance::Hindrance;
+use crate::join::replacement::Replacement;
+use crate::observation::Observation;
+use crate::orders::Orders;
+use crate::record::{Listing, Places, Record, Standing};
+use crate::wait::{Backoff, Topic, Wait};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    Starting,
+    Running,
+}
+
+/// What a process remembers between the attempts of its start.
+#[derive(Debug, Clone, Default)]
+pub(super) struct StartState {
+    /// What it says about itself. An ordinary restart with static flags says nothing.
+    pub(super) statement: Option<Starting>,
+    /// The new cluster that it proposes, or is promised to.
+    pub(super) plan: Option<Plan>,
+    /// The end of an operator's order to bootstrap.
+    pub(super) ordered_until: Option<Duration>,
+    /// The URL of a member with data, because of which that order is refused.
+    pub(super) data_at: Option<String>,
+    /// It has seen a cluster run, so it takes no such order.
+    pub(super) has_seen_cluster: bool,
+    /// The last search has shown [`rivals`](crate::join::replacement::rivals).
+    pub(super) sees_rivals: bool,
+}
+
+/// What a running member remembers between its rounds.
+#[derive(Debug, Clone, Default)]
+pub(super) struct RunState {
+    /// It had a log before this start.
+    pub(super) is_restart: bool,
+    /// Until this time it listens for members that know it newer.
+    pub(super) listens_until: Option<Duration>,
+    /// The membership, the connected members and the leader at the last tick.
+    pub(super) last: Option<(Arc<Cluster>, BTreeSet<MemberId>, MemberId)>,
+    /// The last search has left nothing to learn.
+    pub(super) is_complete: bool,
+    /// The commit index before the last pause.
+    pub(super) goal: LogIndex,
+    /// The goal of the next round.
+    pub(super) next_goal: Option<LogIndex>,
+    /// What the last search has shown of a recovery. Only the record says whether the member stays out.
+    pub(super) sighting: Replacement,
+    /// The move of all voters that it is ready for.
+    pub(super) proposed: Places,
+    /// The members that expect this one, and the voters of its agreed move, where they run.
+    pub(super) welcoming: BTreeSet<MemberId>,
+    /// The instances that the last search has found beside their originals.
+    pub(super) doubles: Vec<u64>,
+    /// See [`Gate`].
+    pub(super) vouched: BTreeSet<MemberId>,
+    /// The members that have refused its connections, because its ID is removed.
+    pub(super) refusing: BTreeSet<MemberId>,
+    /// An operator waits until the record is stored.
+    pub(super) owes_confirmation: bool,
+    pub(super) hindrance: Option<Hindrance>,
+    pub(super) health: Health,
+    /// The number of voters that were admitted in the last round.
+    pub(super) size: Option<usize>,
+    /// By name.
+    pub(super) outsiders: BTreeMap<String, Outsider>,
+}
+
+/// See the [module](super).
+#[derive(Debug, Clone)]
+pub struct Machine {
+    pub(super) settings: Settings,
+    pub(super) phase: Phase,
+    pub(super) start: StartState,
+    pub(super) run: RunState,
+    pub(super) contacts: Contacts,
+    pub(super) record: Record,
+    /// The part of the record that is durable. Other members learn of orders and agreements only from this.
+    pub(super) stored: Record,
+    pub(super) gate: Arc<Gate>,
+    pub(super) backoff: Backoff,
+    waits: BTreeMap<Topic, Wait>,
+}
+
+impl Machine {
+    /// Begins a start.
+    pub fn new(settings: Settings) -> Machine {
+        Machine {
+            backoff: Backoff::up_to(settings.pause_max()),
+            settings,
+            phase: Phase::Starting,
+            start: StartState::default(),
+            run: RunState::default(),
+            contacts: Contacts::default(),
+            record: Record::default(),
+            stored: Record::default(),
+            gate: Arc::default(),
+            waits: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn require(&self, phase: Phase) {
+        invariant!(
+            self.phase == phase,
+            "an event of the phase {phase:?} comes in that phase"
+        );
+    }
+
+    pub(super) fn joins(&self) -> bool {
+        self.settings.join.is_some()
+    }
+
+    /// Whether the member stays out of its cluster, because writes there would be lost.
+    pub(super) fn stays_out(&self) -> bool {
+        let record = &self.record;
+        record.replaced_at.is_some() || record.outgrown_at.is_some() || record.trusted.is_some()
+    }
+
+    /// With which processes the member exchanges raft messages.
+    pub fn gate(&self) -> Arc<Gate> {
+        Arc::clone(&self.gate)
+    }
+
+    /// See [`Settings::pause_max`].
+    pub fn pause_max(&self) -> Duration {
+        self.settings.pause_max()
+    }
+
+    /// The waits by their topics.
+    pub fn waits(&self) -> &BTreeMap<Topic, Wait> {
+        &self.waits
+    }
+
+    /// What probes and metrics show.
+    pub fn view(&self) -> View {
+        View {
+            waits: self.waits.values().cloned().collect(),
+            size: self.size(),
+            outsiders: self.run.outsiders.values().cloned().collect(),
+        }
+    }
+
+    pub(super) fn size(&self) -> Option<usize> {
+        let flag = self.settings.join.as_ref()?.size;
+        let ordered = self.record.orders.size.map(|it| it.voters);
+        Some(ordered.or(self.run.size).unwrap_or(flag))
+    }
+
+    /// What [`Action::Store`](super::Action::Store) writes.
+    pub fn record(&self) -> &Record {
+        &self.record
+    }
+
+    /// The URLs of further members from which this one may take data.
+    pub fn donors(&self) -> &[String] {
+        &self.contacts.sees
+    }
+
+    /// A part of the process has begun to wait, or has ended its wait.
+    pub fn set_wait(&mut self, topic: Topic, wait: Option<Wait>) {
+        // A recovery is no way out for a member whose cluster may run elsewhere.
+        let is_misleading = topic == Topic::Quorum
+            && (self.stays_out()
+                || self
+                    .run
+                    .hindrance
+                    .as_ref()
+                    .is_some_and(Hindrance::has_other_cluster));
+        match wait.filter(|_| !is_misleading) {
+            Some(wait) => self.waits.insert(topic, wait),
+            None => self.waits.remove(&topic),
+        };
+    }
+
+    /// Another process has called. Returns whether the next round should begin early.
+    pub fn called(&mut self, call: Call<'_>) -> bool {
+        let digest = self.settings.join.as_ref().map(|it| it.digest.as_str());
+        match (self.phase, call, digest) {
+            (Phase::Running, Call::Raft(urls), _) => {
+                self.run.is_complete = false;
+                self.contacts.note_caller(urls);
+            }
+            (Phase::Running, Call::Question(_, urls), Some(_))
+            | (Phase::Starting, Call::Raft(urls), None) => self.contacts.note_caller(urls),
+            (Phase::Starting, Call::Question(its, urls), Some(own)) if its == own => {
+                self.contacts.note_caller(urls)
+            }
+            // Another cluster calls too, if one of its members has had this address. That must not lead into it.
+            (Phase::Starting, Call::Question(_, urls), Some(_)) => {
+                self.contacts.other_caller = urls.rsplit(',').next().map(str::to_owned)
+            }
+            (_, Call::Question(..), None) | (Phase::Starting, Call::Raft(_), Some(_)) => {}
+        }
+        self.contacts.has_news()
+    }
+
+    /// A member has refused a connection, because the ID of this one is removed. Returns whether that ends this member, as in etcd.
+    /// With `--join`, the next tick counts the members that say so.
+    pub fn refused_by(&mut self, id: MemberId) -> bool {
+        self.run.refusing.insert(id);
+        !self.joins()
+    }
+
+    /// An operator, or the member that an operator has asked, gives these orders. They hold once the record is stored.
+    pub fn ordered(&mut self, orders: &Orders) {
+        self.require(Phase::Running);
+        self.record.orders.merge(orders);
+    }
+
+    pub(super) fn joiner(&self, identity: Option<Identity>) -> Option<Box<Joiner>> {
+        let (settings, join) = (&self.settings, self.settings.join.as_ref()?);
+        Some(Box::new(Joiner {
+            name: settings.name.clone(),
+            peer_urls: settings.peer_urls.clone(),
+            size: join.size,
+            max_learners: join.max_learners,
+            is_witness: settings.is_witness,
+            sees: self.contacts.sees.clone(),
+            identity,
+            is_replaced: self.phase == Phase::Running && self.stays_out(),
+            plan: self.start.plan.clone(),
+            orders: self.stored.orders.clone(),
+            token: settings.token,
+            run: settings.run,
+            standing: None,
+            proposed: self.run.proposed.clone(),
+        }))
+    }
+
+    /// The newer one of an applied membership and the recorded listing. The log of a newcomer begins before its own addition.
+    pub(super) fn listing(&self, id: MemberId, cluster: &Cluster, index: LogIndex) -> Listing {
+        let (applied, recorded) = (Listing::of(cluster, index), &self.record.standing.listing);
+        match index >= recorded.index && (applied.knows(id) || !recorded.knows(id)) {
+            true => applied,
+            false => recorded.clone(),
+        }
+    }
+
+    pub(super) fn standing(&self, seen: &Observation) -> Standing {
+        Standing {
+            listing: self.listing(seen.id(), &seen.cluster, seen.applied.1),
+            ..self.record.standing.clone()
+        }
+    }
+
+    /// Whether the member has agreed to a move, and could still forget that.
+    pub(super) fn has_unstored_agreement(&self) -> bool {
+        let agreed = &self.record.standing.agreed;
+        !agreed.is_empty() && *agreed != self.stored.standing.agreed
+    }
+
+    /// What a running member says about itself.
+    pub fn statement(&self, seen: &Observation) -> Running {
+        let mut joiner = self.joiner(Some(seen.identity));
+        if let Some(joiner) = &mut joiner {
+            let standing = joiner.standing.insert(self.standing(seen));
+            if self.has_unstored_agreement() {
+                joiner.proposed =
+                    std::mem::replace(&mut standing.agreed, self.stored.standing.agreed.clone());
+            }
+        }
+        Running {
+            cluster: Cluster::clone(&seen.cluster),
+            history: seen.identity.history,
+            is_untouched: seen.is_untouched && seen.log_end.1 <= seen.applied.1,
+            program: Program::Ferrite(seen.role(self.settings.token)),
+            joiner,
+        }
+    }
+}

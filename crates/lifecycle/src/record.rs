@@ -1,0 +1,164 @@
+//! What a member with `--join` stores in its file `orders`. See `docs/reference/formats/join.md`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ferrite_membership::{Cluster, ClusterId};
+use ferrite_proto::{LogIndex, MemberId};
+use serde::{Deserialize, Serialize};
+
+use crate::directory::Identity;
+use crate::orders::Orders;
+use crate::succession::{real_urls, same_urls};
+
+/// Most items in each list of a [`Standing`]. The oldest one gives way.
+const ITEMS_MAX: usize = 32;
+
+/// Peer URLs by ID.
+pub type Places = BTreeMap<MemberId, Vec<String>>;
+
+/// The content of the file.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Record {
+    /// The cluster for which the rest holds.
+    pub cluster_id: ClusterId,
+    /// The orders of operators.
+    pub orders: Orders,
+    /// The other members that had `--join` when they last answered.
+    pub joiners: BTreeSet<MemberId>,
+    /// The listed URL at which this member, while it had no leader, has seen the cluster that replaces its own.
+    pub replaced_at: Option<String>,
+    /// The URL at which this sole voter has seen that its cluster has more voters.
+    pub outgrown_at: Option<String>,
+    /// The clusters that do not stop this member, because an operator has said so.
+    pub ignored: BTreeSet<ClusterId>,
+    /// A URL of the cluster for which an operator has given this log up.
+    pub trusted: Option<String>,
+    /// The member for which the standing holds.
+    pub owner: Option<Identity>,
+    /// Where it expects the members.
+    pub standing: Standing,
+}
+
+impl Record {
+    /// Whether the standing was written for this log.
+    pub(crate) fn belongs_to(&self, own: Identity) -> bool {
+        self.owner
+            .is_some_and(|it| it.member_id == own.member_id && !it.contradicts(own))
+    }
+}
+
+/// The IDs and addresses in one membership.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Listing {
+    /// An index at which the membership was applied.
+    pub index: LogIndex,
+    /// The peer URLs of all members.
+    pub places: Places,
+    /// The members that vote.
+    pub voters: BTreeSet<MemberId>,
+    /// The removed IDs.
+    pub removed: BTreeSet<MemberId>,
+}
+
+impl Listing {
+    pub(crate) fn of(cluster: &Cluster, index: LogIndex) -> Listing {
+        Listing {
+            index,
+            places: cluster
+                .members
+                .values()
+                .map(|it| (it.id, real_urls(it)))
+                .collect(),
+            voters: cluster.voters().map(|it| it.id).collect(),
+            removed: cluster.removed.clone(),
+        }
+    }
+
+    pub(crate) fn has_same_members(&self, other: &Listing) -> bool {
+        (&self.places, &self.voters, &self.removed)
+            == (&other.places, &other.voters, &other.removed)
+    }
+
+    pub(crate) fn knows(&self, id: MemberId) -> bool {
+        self.places.contains_key(&id) || self.removed.contains(&id)
+    }
+
+    /// Whether changes of the membership can lead from `earlier` to this one.
+    pub(crate) fn continues(&self, earlier: &Listing) -> bool {
+        let has_voted = |id| self.voters.contains(id) || self.removed.contains(id);
+        earlier.removed.is_subset(&self.removed)
+            && earlier.places.keys().all(|id| self.knows(*id))
+            && earlier.voters.iter().all(has_voted)
+    }
+
+    /// Whether the voters for which `counts` holds are a majority.
+    pub(crate) fn is_quorum(&self, counts: impl Fn(MemberId) -> bool) -> bool {
+        self.voters.iter().filter(|id| counts(**id)).count() > self.voters.len() / 2
+    }
+}
+
+/// Where a data directory expects the members, and where it has run itself.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Standing {
+    /// The newest membership that it has applied, or has taken from another member.
+    pub listing: Listing,
+    /// The addresses in a move of all voters, until the membership has them. They outrank the listing.
+    pub agreed: Places,
+    /// A digest of each move of all voters in its past. Copies of a cluster differ from that cluster by one.
+    pub moves: Vec<u64>,
+    /// The peer URLs at which it has run since it last was in its place. The current ones come last.
+    pub addresses: Vec<Vec<String>>,
+    /// A random number for this directory at its current address.
+    pub instance: u64,
+    /// The instances that it has seen beside their originals. Its own may be among them.
+    pub copies: Vec<u64>,
+}
+
+impl Standing {
+    /// The URLs at which it expects a member.
+    pub(crate) fn place(&self, id: MemberId) -> Option<&Vec<String>> {
+        let listed = self.listing.places.get(&id)?;
+        Some(self.agreed.get(&id).unwrap_or(listed))
+    }
+
+    /// Whether it expects a member at these URLs.
+    pub(crate) fn expects(&self, id: MemberId, urls: &[String]) -> bool {
+        self.place(id).is_some_and(|place| same_urls(place, urls))
+    }
+
+    /// The URLs at which it expects each member.
+    pub(crate) fn places(&self) -> impl Iterator<Item = (MemberId, &Vec<String>)> {
+        (self.listing.places.keys()).filter_map(|id| Some((*id, self.place(*id)?)))
+    }
+
+    /// Notes the start of a process at these URLs. A copy stays one at any address.
+    pub(crate) fn arrive(&mut self, id: MemberId, urls: &[String], random: u64) {
+        if self
+            .addresses
+            .last()
+            .is_some_and(|last| same_urls(last, urls))
+        {
+            return;
+        }
+        if self.copies.contains(&self.instance) {
+            remember(&mut self.copies, random);
+        }
+        if let Some(place) = self.place(id).cloned() {
+            remember(&mut self.addresses, place);
+        }
+        self.addresses.retain(|it| !same_urls(it, urls));
+        remember(&mut self.addresses, urls.to_vec());
+        self.instance = random;
+    }
+}
+
+/// Adds an item to a list of a [`Standing`], unless it is there.
+pub(crate) fn remember<T: PartialEq>(list: &mut Vec<T>, item: T) {
+    if !list.contains(&item) {
+        list.push(item);
+        list.drain(..list.len().saturating_sub(ITEMS_MAX));
+    }
+}

@@ -1,0 +1,590 @@
+//! The start of a member: attempts, each of which reads the data directory anew, until one gives a member that can run.
+
+mod bootstrap;
+mod promise;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ferrite_datadir::disk::Disk;
+use ferrite_datadir::fault_marker::Marker;
+use ferrite_datadir::files::FORCED_FILE;
+use ferrite_datadir::history_file::{HistoryFile, read_identity, wait_for_volumes};
+use ferrite_datadir::orders_file;
+use ferrite_lifecycle::answer::{Answers, Request};
+use ferrite_lifecycle::directory::{Force, Identity, Remedy, remedy};
+use ferrite_lifecycle::flags::Flags;
+use ferrite_lifecycle::join::search::{Found, Search};
+use ferrite_lifecycle::machine::{Beginning, StartAction, Survey};
+use ferrite_lifecycle::record::Record;
+use ferrite_lifecycle::start::{self, Directory, Obstacle, Removal, Step};
+use ferrite_lifecycle::succession::{real_urls, returning_voter};
+use ferrite_lifecycle::{Topic, Wait};
+use ferrite_membership::{Cluster, ClusterId};
+use ferrite_node::recovery::error::io;
+use ferrite_node::recovery::log_fault::LogFault;
+use ferrite_node::recovery::recover::{self, Recovered};
+use ferrite_node::recovery::witness::{self, RecoveredWitness};
+use ferrite_node::recovery::{directories, lost_log};
+use ferrite_node::{Config, RemoteCluster, StartError, hex};
+use ferrite_proto::MemberId;
+
+use super::questions::Denial;
+use super::repair::{self, AtStart, Donors};
+use crate::scrub::set_to_now;
+use crate::supervisor::{Supervisor, flags_of};
+
+/// The other members, as a starting member reaches them. Each call blocks.
+pub trait Members {
+    /// Returns an answer for each URL.
+    fn ask(&self, urls: &[String]) -> Answers;
+    /// The same, but it may return once one running member has answered.
+    fn ask_any(&self, urls: &[String]) -> Answers;
+    /// Runs a search that begins at the addresses of `--join`.
+    fn search(&self, search: Search) -> Found;
+    /// Returns a random number.
+    fn random(&self) -> Option<u64>;
+    /// The time since any fixed moment.
+    fn now(&self) -> Duration;
+    /// Listens until every running member that knows this one's URLs has called, and returns their URLs.
+    fn callers(&self) -> Vec<String>;
+    /// Asks a member for a new ID.
+    ///
+    /// # Errors
+    /// [`Denial`].
+    fn request_id(&self, url: &str, cluster_id: ClusterId, request: &Request)
+    -> Result<(), Denial>;
+    /// Whether this program can join a cluster of that version.
+    fn is_compatible(&self, cluster: &Cluster) -> bool;
+}
+
+/// The result of an attempt.
+pub enum Attempt {
+    /// The member can run.
+    Started(Box<Recovered>),
+    /// The witness can run.
+    Witness(Box<RecoveredWitness>),
+    /// A step has succeeded, and the next attempt continues.
+    Advanced,
+    /// The same for a step of `--join`, which heals nothing.
+    Negotiated,
+    /// The member waits.
+    Waits(Wait),
+}
+
+/// What a start works with.
+pub struct Start<'a> {
+    /// The member's disk.
+    pub disk: &'a Disk,
+    /// Its configuration.
+    pub config: &'a Config,
+    /// The owner of its state.
+    pub supervisor: &'a Supervisor,
+    /// The other members.
+    pub members: &'a dyn Members,
+    /// The same as sources of a database.
+    pub donors: &'a dyn Donors,
+}
+
+impl Start<'_> {
+    /// Makes one attempt.
+    ///
+    /// # Errors
+    /// Why the member ends.
+    pub fn attempt(&self) -> Result<Attempt, StartError> {
+        let (disk, config) = (self.disk, self.config);
+        // What the attempt concludes from these directories must not be done to a volume that is mounted meanwhile.
+        disk.pin_directories(&config.directory());
+        let had_log_directory = config.wal_dir().exists();
+        let attempt = self.attempt_pinned();
+        let is_replaced = disk.check_directories().is_err();
+        if attempt.is_err() && !had_log_directory && !is_replaced {
+            // An empty directory would be in the way of a restore.
+            let _not_empty = std::fs::remove_dir(config.wal_dir());
+        }
+        if is_replaced || !matches!(attempt, Ok(Attempt::Started(_) | Attempt::Witness(_))) {
+            disk.unpin_directories();
+        }
+        match is_replaced {
+            true => Ok(Attempt::Advanced),
+            false => attempt.and_then(|it| self.begin(&it).map(|()| it)),
+        }
+    }
+
+    /// Tells the machine if the member is about to run.
+    fn begin(&self, attempt: &Attempt) -> Result<(), StartError> {
+        let (history, applied, entered) = match attempt {
+            Attempt::Started(it) => (
+                &it.history,
+                (it.applier.cluster(), it.applier.progress().index),
+                &it.remotes,
+            ),
+            Attempt::Witness(it) => (
+                &it.history,
+                (&it.record.cluster, it.record.committed().1),
+                &it.remotes,
+            ),
+            _ => return Ok(()),
+        };
+        let (identity, joins) = (history.identity(), self.config.join.is_some());
+        let entered = Cluster::from_members(identity.cluster_id, entered.iter().cloned());
+        if joins {
+            promise::release(self.disk, self.config)?;
+        }
+        let beginning = Beginning {
+            identity,
+            applied,
+            entered: Some(&entered).filter(|it| !it.members.is_empty()),
+            is_forced: history.is_forced(),
+            record: self.read_record(Some(identity))?,
+            now: self.members.now(),
+        };
+        self.supervisor.set_history_file(history);
+        self.supervisor.tell(|it| it.started(beginning));
+        if joins {
+            // No member may learn of this address before the directory records it. The first round reports a failure.
+            let _repeated = self.supervisor.write_record(self.disk);
+        }
+        Ok(())
+    }
+
+    /// The record of `--join` for this member's cluster.
+    fn read_record(&self, identity: Option<Identity>) -> Result<Record, StartError> {
+        let Some(own) = identity.filter(|_| self.config.join.is_some()) else {
+            return Ok(Record::default());
+        };
+        let directory = self.config.member_dir();
+        orders_file::read(self.disk, &directory, own.cluster_id)
+            .map_err(io("read the orders file in", &directory))
+    }
+
+    /// Asks all members in reach of `--join`.
+    fn search(&self, identity: Option<Identity>) -> Found {
+        self.members
+            .search(self.supervisor.tell(|it| it.begin_search(identity)))
+    }
+
+    fn attempt_pinned(&self) -> Result<Attempt, StartError> {
+        let (disk, config) = (self.disk, self.config);
+        let (marker, force) = force_of(disk, config)?;
+        let attempt = if self.has_log()? {
+            self.with_log(force)
+        } else if config.maintenance.auto_rejoin
+            && !config.is_witness
+            && lost_log::has_remains(disk, config)?
+        {
+            self.heal(
+                StartError::NoLog,
+                force,
+                self.supervisor.starting().is_none(),
+            )
+        } else {
+            self.without_log(Directory::Empty, None)
+        };
+        match (force, &attempt) {
+            (Force::Ordered, Ok(Attempt::Started(_))) => {
+                let written = marker.write("--force-new-cluster was executed");
+                written.map_err(io("write", marker.path()))?;
+            }
+            (Force::LeftOver, Ok(Attempt::Started(_)) | Err(_)) => tracing::warn!(
+                path = %marker.path().display(),
+                "--force-new-cluster is ignored, because an earlier start has executed it. Remove the flag. To remove all other members again, delete this file, or start once without the flag"
+            ),
+            _ => {}
+        }
+        attempt
+    }
+
+    fn has_log(&self) -> Result<bool, StartError> {
+        witness::has_log(self.disk, self.config)
+    }
+
+    fn with_log(&self, force: Force) -> Result<Attempt, StartError> {
+        let config = Config {
+            force_new_cluster: force == Force::Ordered,
+            ..self.config.clone()
+        };
+        let is_first = self.supervisor.starting().is_none();
+        let identity = (config.join.as_ref())
+            .and_then(|_| read_identity(self.disk, &config.directory()).ok()?);
+        self.supervisor.tell(|it| it.found_log(identity));
+        let wait = wait_for_volumes(self.disk, &config.directory());
+        if let Some(wait) = wait.map_err(io("read the history file in", &config.wal_dir()))? {
+            self.supervisor.tell(|it| it.needs_others(None));
+            return Ok(Attempt::Waits(wait));
+        }
+        directories::create(self.disk, &config)?;
+        self.disk.pin_directories(&config.directory());
+        let attempt = match config.is_witness {
+            true => witness::restart(self.disk, &config).map(|it| Attempt::Witness(Box::new(it))),
+            false => recover::recover_on(self.disk, &config, None)
+                .map(|it| Attempt::Started(Box::new(it))),
+        };
+        attempt.or_else(|error| self.heal(error, force, is_first))
+    }
+
+    fn heal(&self, error: StartError, force: Force, is_first: bool) -> Result<Attempt, StartError> {
+        let (disk, config) = (self.disk, self.config);
+        let identity = read_identity(disk, &config.directory())
+            .map_err(io("read the history file in", &config.member_dir()))?;
+        let remedy = remedy(
+            error.defect(),
+            identity,
+            config.maintenance.auto_rejoin,
+            force,
+        );
+        if remedy != Remedy::End && is_first && !is_removal(&error) {
+            tracing::error!(%error, "the data directory is damaged; asking the other members");
+        }
+        let record = self.read_record(identity).unwrap_or_default();
+        self.supervisor.tell(|it| it.found_record(record));
+        match remedy {
+            Remedy::End => Err(error),
+            Remedy::Rejoin => self.without_log(Directory::Used(identity), Some(error)),
+            Remedy::Repair => {
+                if let Some(own) = identity.filter(|_| config.join.is_some()) {
+                    let (found, now) = (self.search(identity), self.members.now());
+                    if self
+                        .supervisor
+                        .tell(|it| it.searched_for_donors(own, &found, now))
+                    {
+                        return self.without_log(Directory::Used(identity), Some(error));
+                    }
+                }
+                self.supervisor.tell(|it| it.needs_others(identity));
+                self.supervisor
+                    .set_found_history(identity.map(|it| it.history).unwrap_or_default());
+                match repair::at_start(disk, config, self.supervisor, self.donors) {
+                    Ok(AtStart::Repaired) => Ok(Attempt::Advanced),
+                    Ok(AtStart::Wait(wait)) => Ok(Attempt::Waits(wait)),
+                    Ok(AtStart::NoHelp(wait)) => {
+                        tracing::error!("{}. {}", wait.reason, wait.way_out);
+                        self.supervisor.set_wait(Topic::Start, Some(wait));
+                        Err(error)
+                    }
+                    Err(error) if error.is_lost_log() => self.heal(error, force, false),
+                    Err(error) => Err(error),
+                }
+            }
+        }
+    }
+
+    /// `cause` says how a directory that has been in use has lost its log.
+    fn without_log(
+        &self,
+        directory: Directory,
+        cause: Option<StartError>,
+    ) -> Result<Attempt, StartError> {
+        let (disk, config) = (self.disk, self.config);
+        let flags = match flags_of(config) {
+            Ok(flags) => flags,
+            Err(error) => return Err(cause.unwrap_or(error)),
+        };
+        let (is_empty, joins) = (directory == Directory::Empty, config.join.is_some());
+        let promise = match is_empty && joins {
+            true => promise::load(disk, config)?,
+            false => None,
+        };
+        self.supervisor
+            .tell(|it| it.found_no_log(is_empty, promise));
+        let found = match flags.other_urls() {
+            _ if joins => self.search(None),
+            listed if !flags.auto_rejoin => self.members.ask_any(&listed).into(),
+            listed if listed.is_empty() => {
+                survey(self.members, flags.own_urls(), &self.members.callers()).into()
+            }
+            listed => survey(self.members, flags.own_urls(), &listed).into(),
+        };
+        let survey = Survey {
+            flags: &flags,
+            directory,
+            is_damaged: cause
+                .as_ref()
+                .is_some_and(|it| it.is_lost_log() && !is_removal(it)),
+            auto_init: config.join.as_ref().is_some_and(|it| it.auto_init),
+            random: self.members.random(),
+            now: self.members.now(),
+        };
+        match self.supervisor.tell(|it| it.surveyed(&survey, found)) {
+            StartAction::Enter(step, answers) => self.execute(step, &flags, &answers, cause),
+            StartAction::Bootstrap(step) => self.bootstrap(step),
+        }
+    }
+
+    fn waits(&self, obstacle: &Obstacle) -> Attempt {
+        Attempt::Waits(obstacle.wait(self.config.join.is_some()))
+    }
+
+    /// Makes the checks that a step needs, and then takes it. A directory without a `cause` was empty.
+    fn execute(
+        &self,
+        step: Step,
+        flags: &Flags,
+        answers: &Answers,
+        cause: Option<StartError>,
+    ) -> Result<Attempt, StartError> {
+        let (disk, config) = (self.disk, self.config);
+        if let Step::FollowFlags(running) = &step {
+            // As in etcd, a wrong list of members is reported before an incompatible version.
+            recover::check_first_start(disk, config, running.as_ref())?;
+        }
+        match &step {
+            Step::FollowFlags(Some(_)) if flags.is_new => {}
+            // A new cluster has no version at first, and etcd does not check that of a late bootstrap member either.
+            Step::Join(_, own) if flags.is_new && flags.listed.member(own.member_id).is_some() => {}
+            Step::Join(cluster, _)
+                if self
+                    .supervisor
+                    .read(|it| it.plan().cloned())
+                    .is_some_and(|it| it.cluster_id == cluster.id) => {}
+            Step::Join(cluster, own)
+                if config.join.is_some()
+                    || returning_voter(cluster).is_some_and(|it| it.id == own.member_id) =>
+            {
+                let is_compatible = self.members.is_compatible(cluster);
+                if !is_compatible {
+                    return Ok(self.waits(&Obstacle::Incompatible));
+                }
+            }
+            Step::FollowFlags(Some(cluster)) | Step::Join(cluster, _) => {
+                self.check_version(cluster)?
+            }
+            _ => {}
+        }
+        let entered = entered_cluster(&step, answers);
+        if let Some(cluster) = entered.filter(|_| !config.is_witness)
+            && let Some(obstacle) = self.lack_of_space(cluster)
+        {
+            return Ok(self.waits(&obstacle));
+        }
+        if matches!(step, Step::FollowFlags(_) | Step::Join(..)) {
+            self.create_directories()?;
+        }
+        let recovered = match step {
+            // The volume was mounted during the questions.
+            _ if cause.is_none() && self.has_log()? => return Ok(Attempt::Advanced),
+            Step::Wait(obstacle) => return Ok(self.waits(&obstacle)),
+            // The voter must keep its place if this program could not take it.
+            Step::Rejoin { .. } if entered.is_some_and(|it| !self.members.is_compatible(it)) => {
+                return Ok(self.waits(&Obstacle::Incompatible));
+            }
+            Step::End(obstacle) => {
+                return Err(cause.unwrap_or_else(|| {
+                    StartError::Config(format!("{obstacle}. {}", obstacle.way_out()))
+                }));
+            }
+            Step::Rejoin {
+                cluster_id,
+                urls,
+                request,
+            } => {
+                directories::check_writable(disk, config)?;
+                self.supervisor
+                    .tell(|it| it.requesting(Some(request.clone())));
+                return self.request_id(&urls, cluster_id, &request);
+            }
+            Step::FollowFlags(running) if config.is_witness => {
+                let (cluster, id) = recover::described(config, running.as_ref())?;
+                return self.enter(
+                    &cluster,
+                    recover::identity(cluster.id, id),
+                    config.new_cluster,
+                );
+            }
+            Step::FollowFlags(running) => {
+                self.record_force()?;
+                recover::recover_on(
+                    disk,
+                    config,
+                    running.map(|cluster| RemoteCluster { cluster }),
+                )?
+            }
+            Step::Join(cluster, identity) => return self.enter(&cluster, identity, false),
+        };
+        Ok(Attempt::Started(Box::new(recovered)))
+    }
+
+    /// Creates the log of a member that bootstraps `cluster`, or joins it.
+    fn enter(
+        &self,
+        cluster: &Cluster,
+        own: Identity,
+        bootstraps: bool,
+    ) -> Result<Attempt, StartError> {
+        let (disk, config) = (self.disk, self.config);
+        if config.is_witness {
+            return Ok(Attempt::Witness(Box::new(witness::create(
+                disk, config, cluster, own, bootstraps,
+            )?)));
+        }
+        self.record_force()?;
+        if !bootstraps {
+            lost_log::set_aside(disk, config)?;
+        }
+        Ok(Attempt::Started(Box::new(recover::enter(
+            disk, config, cluster, own, bootstraps,
+        )?)))
+    }
+
+    fn create_directories(&self) -> Result<(), StartError> {
+        directories::create(self.disk, self.config)?;
+        // The log reports why its directory cannot be created.
+        let _failed = self.disk.fs().create_dir_all(&self.config.wal_dir());
+        self.disk.pin_directories(&self.config.directory());
+        Ok(())
+    }
+
+    /// Records `--force-new-cluster` before there is a log, so that no restart applies it to the cluster that this member enters.
+    fn record_force(&self) -> Result<(), StartError> {
+        match force_of(self.disk, self.config)? {
+            (marker, Force::Ordered) => marker.write("").map_err(io("write", marker.path())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Tells whether the leader's database and a segment of the log do not fit beside the old files. Only members of Ferrite state the
+    /// size of their database.
+    fn lack_of_space(&self, cluster: &Cluster) -> Option<Obstacle> {
+        let mut others: Vec<String> = cluster.voters().flat_map(real_urls).collect();
+        others.retain(|url| !self.config.peer_urls.contains(url));
+        let offers = self.donors.offers(&others).into_iter().flatten().flatten();
+        let sizes = offers
+            .filter(|it| it.cluster_id == cluster.id.0)
+            .map(|it| it.bytes);
+        let (database, segment) = (sizes.max().unwrap_or(0), self.disk.segment_bytes());
+        let lack = |dir, needed| start::lack_of_space(self.disk.available_bytes(dir)?, needed);
+        let (snap_dir, wal_dir) = (self.config.snap_dir(), self.config.wal_dir());
+        // Without the log, the space of the segment is left for the database to grow.
+        lack(&snap_dir, database.saturating_add(segment)).or(lack(&wal_dir, segment))
+    }
+
+    fn check_version(&self, cluster: &Cluster) -> Result<(), StartError> {
+        let text = "incompatible with current running cluster: its version is not one that this program can join, or a downgrade is under way (see etcdctl endpoint status)";
+        (self.members.is_compatible(cluster).then_some(()))
+            .ok_or_else(|| StartError::Config(text.into()))
+    }
+
+    fn request_id(
+        &self,
+        urls: &[String],
+        cluster_id: ClusterId,
+        request: &Request,
+    ) -> Result<Attempt, StartError> {
+        let mut reasons = Vec::new();
+        for url in urls {
+            match self.members.request_id(url, cluster_id, request) {
+                Ok(()) if request.joins && request.lost_id == MemberId::NONE => {
+                    return Ok(Attempt::Negotiated);
+                }
+                Ok(()) => {
+                    set_to_now(&self.config.metrics.repaired_at);
+                    tracing::warn!(
+                        "lost-member-id" = hex(request.lost_id),
+                        "this member has lost its log, and rejoins the cluster with a new ID"
+                    );
+                    return Ok(Attempt::Advanced);
+                }
+                Err(Denial { reason, status }) => match status {
+                    Denial::FINAL if !request.joins => return Err(StartError::NotAMember(reason)),
+                    Denial::FINAL => return Ok(self.waits(&Obstacle::Closed(reason))),
+                    Denial::SPARE => return Ok(self.waits(&Obstacle::Spare(reason))),
+                    Denial::LEFT => return Ok(self.waits(&Obstacle::Left(reason))),
+                    _ => reasons.push(format!("{url}: {reason}")),
+                },
+            }
+        }
+        Ok(self.waits(&Obstacle::Refused(reasons.join("; "))))
+    }
+}
+
+/// Whether the log counts as lost only because the member was removed.
+fn is_removal(error: &StartError) -> bool {
+    matches!(error, StartError::LogFault(LogFault::Removed))
+}
+
+/// The cluster that a step enters. A rejoin changes its membership, so every check of a join comes before that too.
+fn entered_cluster<'a>(step: &'a Step, answers: &'a Answers) -> Option<&'a Cluster> {
+    let mut running = answers
+        .values()
+        .filter_map(|it| Some(&it.running()?.cluster));
+    match step {
+        Step::Join(cluster, _) => Some(cluster),
+        Step::Rejoin { cluster_id, .. } => running.find(|it| it.id == *cluster_id),
+        _ => None,
+    }
+}
+
+/// Returns the record of `--force-new-cluster` and the state of that flag. Without the flag, the record is removed.
+fn force_of(disk: &Disk, config: &Config) -> Result<(Marker, Force), StartError> {
+    let marker = Marker::at(disk, config.member_dir().join(FORCED_FILE));
+    let is_recorded = match disk.exists(marker.path()) {
+        // The recovery names an unusable directory more precisely.
+        Err(_) if !config.force_new_cluster => false,
+        found => found.map_err(io("read", marker.path()))?,
+    };
+    if is_recorded && !config.force_new_cluster {
+        marker
+            .remove()
+            .map_err(io("remove the file", marker.path()))?;
+    }
+    Ok((marker, Force::of(config.force_new_cluster, is_recorded)))
+}
+
+/// Asks at `urls`, and then the members that their answers name.
+fn survey(members: &dyn Members, own_urls: &[String], urls: &[String]) -> Answers {
+    let mut answers = members.ask(urls);
+    answers.extend(members.ask(&start::further_urls(own_urls, &answers)));
+    answers
+}
+
+/// Whether the member has marked its log as lost, and a start would ask for a new ID.
+pub fn would_rejoin(disk: &Disk, config: &Config) -> bool {
+    let (Ok(Some(reason)), Ok(identity)) = (
+        Marker::of(disk, &config.directory()).read(),
+        read_identity(disk, &config.directory()),
+    ) else {
+        return false;
+    };
+    let defect = StartError::LogFault(LogFault::decode(reason)).defect();
+    remedy(defect, identity, config.maintenance.auto_rejoin, Force::Off) == Remedy::Rejoin
+}
+
+/// Finds out why the ID in `own` was removed, and marks the log as lost if a rejoin has replaced it. `urls` are those of the
+/// members that it knows. Returns `None` while none of them can tell. With `--join`, the next start asks instead.
+///
+/// # Errors
+/// The marker cannot be written.
+pub fn after_removal(
+    disk: &Disk,
+    config: &Config,
+    members: &dyn Members,
+    own: &Arc<HistoryFile>,
+    urls: &[String],
+) -> Result<Option<Removal>, StartError> {
+    if config.join.is_some() {
+        let marker = Marker::of_running(disk, &config.directory(), own);
+        marker
+            .write(&LogFault::Removed.to_string())
+            .map_err(io("write", marker.path()))?;
+        return Ok(Some(Removal::Replaced));
+    }
+    let Some(flags) = config
+        .maintenance
+        .auto_rejoin
+        .then(|| flags_of(config).ok())
+        .flatten()
+    else {
+        return Ok(Some(Removal::Final));
+    };
+    let mut urls = [urls, &flags.other_urls()].concat();
+    urls.retain(|url| !flags.own_urls().contains(url));
+    let removal = start::after_removal(
+        own.identity(),
+        flags.own_urls(),
+        &survey(members, flags.own_urls(), &urls),
+    );
+    if removal == Some(Removal::Replaced) {
+        lost_log::mark_replaced(&Marker::of_running(disk, &config.directory(), own))?;
+    }
+    Ok(removal)
+}

@@ -1,0 +1,233 @@
+//! Runs the attempts of a start on the real disk and network. These calls block, so they run outside the runtime.
+
+use std::fs::File;
+use std::time::Duration;
+
+use ferrite_datadir::disk::Disk;
+use ferrite_lifecycle::answer::{Answer, Answers, Request};
+use ferrite_lifecycle::join::search::{Found, Search};
+use ferrite_lifecycle::start::{LISTEN_TIME, Removal};
+use ferrite_lifecycle::succession::real_urls;
+use ferrite_lifecycle::{Backoff, State, Topic, Wait, repair};
+use ferrite_membership::{Cluster, ClusterId};
+use ferrite_node::background::versions;
+use ferrite_node::recovery::directories;
+use ferrite_node::recovery::recover::Recovered;
+use ferrite_node::recovery::witness::RecoveredWitness;
+use ferrite_node::{Config, StartError};
+use tokio::runtime::Handle;
+
+use super::questions::{self, Denial};
+use super::repair::PeerDonors;
+use super::search;
+use super::start::{self, Attempt, Members, Start};
+use crate::Supervisor;
+use crate::driver::Host as _;
+use crate::running::Process;
+
+/// Longest pause between two attempts. It delays a start whose last obstacle has gone.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// A member that can run.
+pub enum Started {
+    /// It has data.
+    Member(Box<Recovered>),
+    /// It is a witness.
+    Witness(Box<RecoveredWitness>),
+}
+
+/// Repeats attempts until the member can run.
+///
+/// # Errors
+/// Why the member ends.
+pub fn start(
+    supervisor: &Supervisor,
+    config: &Config,
+    runtime: Handle,
+) -> Result<Started, StartError> {
+    directories::warn_of_permissions(config);
+    let start = Start {
+        disk: &Disk::real(),
+        config,
+        supervisor,
+        donors: &PeerDonors::new(supervisor, runtime.clone()),
+        members: &PeerPorts {
+            supervisor,
+            config,
+            runtime,
+        },
+    };
+    let mut backoff = Backoff::up_to(
+        config
+            .join
+            .as_ref()
+            .map_or(PAUSE_MAX, |_| supervisor.read(|it| it.pause_max())),
+    );
+    let (mut has_advanced, mut repeats) = (false, Backoff::up_to(repair::PAUSE_MAX));
+    let mut lock = None;
+    let started = loop {
+        // `etcdutl recover` must see a member that waits. A volume may be mounted meanwhile, so the directory is opened again.
+        drop(std::mem::replace(
+            &mut lock,
+            File::open(config.member_dir())
+                .ok()
+                .filter(|it| it.try_lock_shared().is_ok()),
+        ));
+        let attempt = start.attempt()?;
+        let pause = match &attempt {
+            // These waits can last for ever, and each attempt opens a dozen connections.
+            Attempt::Waits(Wait {
+                state: State::Spare | State::Left,
+                ..
+            }) => backoff.pause() * 2,
+            _ => backoff.pause(),
+        };
+        match attempt {
+            Attempt::Started(recovered) => break Started::Member(recovered),
+            Attempt::Witness(recovered) => break Started::Witness(recovered),
+            Attempt::Advanced if !std::mem::replace(&mut has_advanced, true) => {
+                backoff.reset();
+                continue;
+            }
+            Attempt::Negotiated => {
+                backoff.reset();
+                std::thread::sleep(Backoff::FIRST);
+                continue;
+            }
+            // Members that start together miss each other at first.
+            Attempt::Waits(wait) if pause > Backoff::FIRST => {
+                supervisor.set_wait(Topic::Start, Some(wait))
+            }
+            Attempt::Waits(_) => {}
+            Attempt::Advanced => {
+                let wait = Wait {
+                    state: State::Start,
+                    reason: "the member had to heal again after it was healed".into(),
+                    way_out: "If this repeats, check the disk",
+                };
+                supervisor.set_wait(Topic::Start, Some(wait));
+                std::thread::sleep(repeats.pause());
+            }
+        }
+        std::thread::sleep(pause);
+    };
+    supervisor.set_wait(Topic::Start, None);
+    Ok(started)
+}
+
+/// Waits until the other members tell why this one was removed.
+///
+/// # Errors
+/// The log cannot be marked as lost.
+pub fn cause_of_removal(process: &Process, runtime: Handle) -> Result<Removal, StartError> {
+    let (supervisor, seen) = (&process.supervisor, process.observe());
+    let (config, disk) = (supervisor.config(), process.disk());
+    let urls: Vec<String> = seen.cluster.members.values().flat_map(real_urls).collect();
+    let (members, mut backoff) = (
+        PeerPorts {
+            supervisor,
+            config,
+            runtime,
+        },
+        Backoff::up_to(PAUSE_MAX),
+    );
+    loop {
+        if let Some(removal) =
+            start::after_removal(disk, config, &members, process.history(), &urls)?
+        {
+            return Ok(removal);
+        }
+        let wait = Wait {
+            state: State::Removed,
+            reason: "the ID of this member was removed, and no member tells whether a rejoin has replaced it".into(),
+            way_out: "Start the other members. If this member was removed on purpose, stop it",
+        };
+        std::thread::sleep(backoff.pause());
+        supervisor.set_wait(Topic::Start, Some(wait));
+    }
+}
+
+struct PeerPorts<'a> {
+    supervisor: &'a Supervisor,
+    config: &'a Config,
+    runtime: Handle,
+}
+
+impl PeerPorts<'_> {
+    /// Runs a task on the runtime. If that has ended, the process is ending, and this thread must decide nothing more.
+    fn wait_for<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> T {
+        let (sender, result) = std::sync::mpsc::channel();
+        self.runtime
+            .spawn(async move { sender.send(task.await).is_ok() });
+        result.recv().unwrap_or_else(|_| {
+            loop {
+                std::thread::park();
+            }
+        })
+    }
+}
+
+impl Members for PeerPorts<'_> {
+    fn ask(&self, urls: &[String]) -> Answers {
+        let (config, urls) = (self.config.clone(), urls.to_vec());
+        self.wait_for(async move { questions::ask(&config, &urls).await })
+    }
+
+    fn ask_any(&self, urls: &[String]) -> Answers {
+        let (config, urls) = (self.config.clone(), urls.to_vec());
+        let answers = self.wait_for(async move {
+            questions::ask_until(&config, &urls, |it| it.running().is_some()).await
+        });
+        // While a new cluster bootstraps, silent members are normal.
+        for (url, answer) in answers.iter().filter(|_| !self.config.new_cluster) {
+            let error = match answer {
+                Answer::Silent(error) => error,
+                _ if answer.running().is_some() => continue,
+                _ => "the member does not know the members of its cluster yet",
+            };
+            tracing::warn!(
+                address = format!("{url}/members"),
+                error,
+                "failed to get cluster response"
+            );
+        }
+        answers
+    }
+
+    fn search(&self, questions: Search) -> Found {
+        let config = self.config.clone();
+        self.wait_for(async move { search::run(&config, questions).await })
+    }
+
+    fn random(&self) -> Option<u64> {
+        getrandom::u64().ok()
+    }
+
+    fn now(&self) -> Duration {
+        self.supervisor.uptime()
+    }
+
+    fn callers(&self) -> Vec<String> {
+        std::thread::sleep(LISTEN_TIME);
+        self.supervisor.read(|it| it.callers())
+    }
+
+    fn request_id(
+        &self,
+        url: &str,
+        cluster_id: ClusterId,
+        request: &Request,
+    ) -> Result<(), Denial> {
+        let (config, url, request) = (self.config.clone(), url.to_owned(), request.clone());
+        self.wait_for(
+            async move { questions::request_id(&config, &url, cluster_id, &request).await },
+        )
+    }
+
+    fn is_compatible(&self, cluster: &Cluster) -> bool {
+        let (config, cluster) = (self.config.clone(), cluster.clone());
+        self.wait_for(async move {
+            versions::is_compatible_with_cluster(&cluster, &config.peer_urls, &config.dialer).await
+        })
+    }
+}

@@ -1,0 +1,117 @@
+//! The witness with its history and its address. The simulator runs it.
+
+use std::sync::Arc;
+
+use ferrite_datadir::history_file::HistoryFile;
+use ferrite_lifecycle::Wait;
+use ferrite_lifecycle::join::addresses::{Addresses, Receipt};
+use ferrite_lifecycle::succession::are_related;
+use ferrite_membership::Member;
+use ferrite_node::config::Config;
+use ferrite_proto::MemberId;
+use ferrite_proto::raftpb::{Message, MessageType};
+use ferrite_witness::{Fault, Record, Witness};
+
+use super::one_copy::OneCopyPeriods;
+
+/// The state of a witness.
+pub struct WitnessStage {
+    /// Its part in raft.
+    pub core: Witness,
+    pub(super) periods: OneCopyPeriods,
+    history: Arc<HistoryFile>,
+    addresses: Option<Addresses>,
+}
+
+impl WitnessStage {
+    /// Starts from a record that is on disk.
+    pub fn new(config: &Config, record: Record, history: Arc<HistoryFile>) -> WitnessStage {
+        WitnessStage {
+            addresses: config
+                .join
+                .as_ref()
+                .map(|_| Addresses::new(record.id, &config.peer_urls, &record.cluster)),
+            periods: OneCopyPeriods::new(&record),
+            core: Witness::new(record, &config.name, config.election_ticks),
+            history,
+        }
+    }
+
+    /// Handles a message. Returns whether the membership has changed.
+    ///
+    /// # Errors
+    /// [`Fault`].
+    pub fn receive(&mut self, mut message: Message) -> Result<bool, Fault> {
+        let before = self.core.hard_state();
+        if self
+            .addresses
+            .as_mut()
+            .is_some_and(|it| it.receive(&mut message, before, false) == Receipt::Drop)
+        {
+            return Ok(false);
+        }
+        let request =
+            (message.msg_type() == MessageType::MsgVote).then_some((message.term, message.from));
+        let address = message.vote.0;
+        let is_heartbeat = message.msg_type() == MessageType::MsgHeartbeat;
+        self.periods.note_entries(&message.entries);
+        self.core.step(message)?;
+        self.periods.note_record(self.core.record(), is_heartbeat);
+        let after = self.core.hard_state();
+        if let Some(addresses) = self
+            .addresses
+            .as_mut()
+            .filter(|_| request == Some((after.term, after.vote)))
+        {
+            addresses.note_vote(after.term, address);
+        }
+        self.history.note_applied(self.core.record().committed().0);
+        let changes = self.core.take_applied();
+        for change in &changes {
+            change.entry.iter().for_each(|entry| {
+                self.history
+                    .note_change(&change.before, &change.after, &entry.data)
+            });
+        }
+        Ok(!changes.is_empty())
+    }
+
+    /// Prepares messages of the core for sending.
+    pub fn stamp(&self, mut messages: Vec<Message>) -> Vec<Message> {
+        if let Some(addresses) = &self.addresses {
+            messages
+                .iter_mut()
+                .for_each(|message| addresses.stamp(message));
+        }
+        messages
+    }
+
+    /// Returns another witness to which this one must give way. Two could commit with one copy while a second is at hand.
+    pub(super) fn rival(&self) -> Option<&Member> {
+        let Record { id, cluster, .. } = self.core.record();
+        cluster
+            .member(*id)
+            .filter(|own| own.is_witness() && !own.is_learner)?;
+        cluster
+            .witnesses()
+            .find(|it| it.id < *id && !it.is_learner && !are_related(it.id, *id))
+    }
+
+    /// What an operator must know while the witness keeps a member from being elected or removed.
+    pub(super) fn wait(&self) -> Option<Wait> {
+        if self.core.holds_removal() {
+            return Some(Wait::removal_of_only_copy());
+        }
+        let id = self
+            .core
+            .stale_candidate()
+            .filter(|_| self.core.leader() == MemberId::NONE)?;
+        let name = self
+            .core
+            .record()
+            .cluster
+            .member(id)
+            .map_or("", |it| &it.name);
+        Some(Wait::behind_witness(&format!("member {name} ({id:x})")))
+    }
+}

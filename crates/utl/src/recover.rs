@@ -1,0 +1,85 @@
+//! `recover`: its flags and its output. [`ferrite_salvage::recover`] does the work.
+
+use std::path::PathBuf;
+
+use ferrite_cli::console;
+use ferrite_cli::flags::ParsedFlags;
+use ferrite_salvage::recover::{Directories, Recovery, Settings, compare};
+use ferrite_salvage::restore::{Output, random_token};
+use ferrite_salvage::salvage::swap::Purpose;
+use serde::Serialize;
+
+use crate::error::{BAD_ARGS, BAD_FEATURE, ERROR, Failure};
+use crate::printer::OutputFormat;
+
+/// Runs the command.
+///
+/// # Errors
+/// The recovery is refused, or a file operation failed. The hint says if the command must be repeated.
+pub fn run(values: &ParsedFlags, form: OutputFormat) -> Result<(), Failure> {
+    if !matches!(form, OutputFormat::Simple | OutputFormat::Json) {
+        return Err(Failure::new(
+            BAD_FEATURE,
+            "unsupported output format (--write-out can be json or simple)",
+        ));
+    }
+    let (all, timeout) = (directories(values)?, values.duration("timeout"));
+    if values.bool("dry-run") {
+        let comparison = compare(&all, timeout)?;
+        print(form, &comparison, &comparison.text())?;
+        return Ok(comparison.check()?);
+    }
+    let [dirs] = &all[..] else {
+        return Err(Failure::new(
+            BAD_ARGS,
+            "only one member is recovered; --dry-run names the best --data-dir",
+        ));
+    };
+    let settings = Settings {
+        name: values.text("name"),
+        peer_urls: values.list("initial-advertise-peer-urls"),
+        bump_revision: values.uint("bump-revision"),
+    };
+    if settings.bump_revision == 0 {
+        return Err(Failure::new(BAD_ARGS, "--bump-revision must be at least 1"));
+    }
+    let target = dirs.target()?;
+    let recovery = Recovery {
+        settings,
+        token: random_token(),
+        output: Output::default(),
+        timeout,
+    };
+    let outcome = recovery.run(dirs).map_err(|error| Failure {
+        hint: (target.interrupted() == Some(Purpose::Recover)).then(|| {
+            "The member cannot start until this command has succeeded: run it again.".to_owned()
+        }),
+        ..error.into()
+    })?;
+    print(form, &outcome, &outcome.text())
+}
+
+fn directories(values: &ParsedFlags) -> Result<Vec<Directories>, Failure> {
+    let (data, wal) = (values.list("data-dir"), values.list("wal-dir"));
+    if values.changed("wal-dir") && wal.len() != data.len() {
+        return Err(Failure::new(
+            BAD_ARGS,
+            "pass one --wal-dir for each --data-dir; an empty one stands for the default",
+        ));
+    }
+    let pair = |(n, data): (usize, &String)| Directories {
+        data: data.into(),
+        wal: wal.get(n).filter(|dir| !dir.is_empty()).map(PathBuf::from),
+    };
+    Ok(data.iter().enumerate().map(pair).collect())
+}
+
+fn print(form: OutputFormat, value: &impl Serialize, text: &str) -> Result<(), Failure> {
+    if form == OutputFormat::Json {
+        let json = serde_json::to_string(value);
+        console::line(&json.map_err(|error| Failure::new(ERROR, error.to_string()))?);
+    } else {
+        console::line(text);
+    }
+    Ok(())
+}

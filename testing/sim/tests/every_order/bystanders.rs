@@ -1,0 +1,575 @@
+//! A cluster with `--join` beside copies of its disks, a rehearsed recovery or a second cluster.
+//!
+//! The property is the promise: while a majority of the voters runs on its own disks at its listed addresses, no process at another
+//! address can stop that cluster or change its data. Each process is the production state machine, and two exchange raft messages
+//! if both gates allow it. Raft is abstract, with the production quorums. No time passes, so no member counts as dead.
+//!
+//! The faults are: the firewall opens or closes, a process is killed, one moves again, and the copies end or remove a member.
+//! All orders of the steps are too many, so a step out of the usual order counts as a fault too.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ferrite_lifecycle::answer::{Answer, Answers};
+use ferrite_lifecycle::history::Introduction;
+use ferrite_lifecycle::machine::{Action, Event, Machine};
+use ferrite_lifecycle::observation::Observation;
+use ferrite_lifecycle::orders::Orders;
+use ferrite_lifecycle::record::Record;
+use ferrite_lifecycle::rejoin::{Change, Link, Step};
+use ferrite_membership::{Cluster, ClusterId, Member};
+use ferrite_proto::{LogIndex, MemberId, Term};
+
+use crate::member::{self, urls};
+use crate::search::{Successors, System, require};
+
+/// The time of all rounds. A sole voter has listened by then.
+const NOW: Duration = Duration::from_secs(2);
+/// The address of the rehearsal.
+const REHEARSAL: usize = 99;
+
+#[derive(Debug, Clone, Copy)]
+enum Kind {
+    Round,
+    Replication,
+    Election,
+    Start,
+}
+
+/// The usual order of the steps. A member looks around before it has a leader again, and a killed one stays away for long.
+const STEPS: [(Kind, &str); 4] = [
+    (Kind::Round, "ends a round"),
+    (Kind::Replication, "replicates"),
+    (Kind::Election, "is elected"),
+    (Kind::Start, "starts"),
+];
+
+/// What runs beside the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scene {
+    /// Copies of all disks start behind a firewall.
+    Drill,
+    /// Copies of a majority start behind a firewall, where they meet the other real voters. Those are not protected.
+    Capture,
+    /// Copies of all disks have run beside their originals.
+    Clones,
+    /// One copy starts, and may take the place of its original, which is not protected.
+    UnseenClone,
+    /// Copies of all disks start with another token, and without a firewall.
+    OtherToken,
+    /// A recovered cluster runs at an address of `--join`.
+    Rehearsal,
+    /// This many voters have really moved, so their originals do not run.
+    Move(usize),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct Entry {
+    term: u64,
+    /// A quorum without a protected voter has elected its leader.
+    is_foreign: bool,
+    /// A position in [`Bystanders::changes`].
+    change: Option<usize>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+struct Process {
+    id: MemberId,
+    address: usize,
+    /// A position in [`Bystanders::machines`].
+    machine: usize,
+    is_up: bool,
+    has_ended: bool,
+    term: u64,
+    log: Vec<Entry>,
+    applied: usize,
+    leader: Option<usize>,
+}
+
+impl Process {
+    fn end(&self) -> (Term, LogIndex) {
+        self.position(self.log.len())
+    }
+
+    fn position(&self, index: usize) -> (Term, LogIndex) {
+        (
+            Term(self.log[..index].last().map_or(0, |it| it.term)),
+            LogIndex(index as u64),
+        )
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct State {
+    /// The originals come first.
+    processes: Vec<Process>,
+    has_firewall: bool,
+}
+
+pub struct Bystanders {
+    scene: Scene,
+    voters: usize,
+    has_faults: bool,
+    changes: Vec<Change>,
+    clusters: HashMap<Vec<usize>, Arc<Cluster>>,
+    machines: Vec<Machine>,
+    /// Machines count as equal if they store, allow and propose the same.
+    numbers: HashMap<String, usize>,
+}
+
+impl Bystanders {
+    pub fn new(scene: Scene, voters: usize) -> Bystanders {
+        Bystanders {
+            scene,
+            voters,
+            has_faults: true,
+            changes: Vec::new(),
+            clusters: HashMap::new(),
+            machines: Vec::new(),
+            numbers: HashMap::new(),
+        }
+    }
+
+    fn is_protected(&self, at: usize) -> bool {
+        match self.scene {
+            Scene::Capture => at <= self.voters / 2,
+            Scene::UnseenClone => (1..self.voters).contains(&at),
+            _ => at < self.voters,
+        }
+    }
+
+    fn reaches(&self, state: &State, from: usize, to: usize) -> bool {
+        let is_open = !state.has_firewall || self.is_protected(from) == self.is_protected(to);
+        is_open && state.processes[from].is_up && state.processes[to].is_up
+    }
+
+    fn cluster(&mut self, own: &Process) -> Arc<Cluster> {
+        let applied = own.log[..own.applied].iter().filter_map(|it| it.change);
+        let cluster = self
+            .clusters
+            .entry(applied.collect())
+            .or_insert_with_key(|applied| {
+                let member = |at| Member {
+                    id: MemberId(at as u64 + 1),
+                    peer_urls: urls(at),
+                    ..Member::default()
+                };
+                let mut cluster = Cluster::from_members(ClusterId(1), (0..self.voters).map(member));
+                for change in applied {
+                    cluster
+                        .apply_conf_change(&self.changes[*change].encode())
+                        .expect("a valid change");
+                }
+                Arc::new(cluster)
+            });
+        Arc::clone(cluster)
+    }
+
+    fn admits(&mut self, own: &Process, other: &Process) -> bool {
+        let (cluster, sender) = (
+            self.cluster(own),
+            Introduction {
+                joins: true,
+                ..Introduction::default()
+            },
+        );
+        let gate = self.machines[own.machine].gate();
+        own.id != other.id
+            && !cluster.is_removed(other.id)
+            && gate.admits(&cluster, other.id, sender, &urls(other.address))
+    }
+
+    /// A process, and those with which it exchanges raft messages.
+    fn connected(&mut self, state: &State, at: usize) -> Vec<usize> {
+        let own = &state.processes[at];
+        let is_connected = |to: &usize| {
+            let other = &state.processes[*to];
+            *to == at
+                || (self.reaches(state, at, *to)
+                    && self.admits(own, other)
+                    && self.admits(other, own))
+        };
+        (0..state.processes.len()).filter(is_connected).collect()
+    }
+
+    fn can_lead(&mut self, state: &State, at: usize, group: &[usize]) -> bool {
+        let (own, place) = (&state.processes[at], |at: &usize| {
+            (state.processes[*at].id, state.processes[*at].address)
+        });
+        let cluster = self.cluster(own);
+        let pending = own.log[own.applied..]
+            .iter()
+            .filter_map(|it| Some(self.changes[it.change?].encode()));
+        own.is_up
+            && !self.machines[own.machine].gate().is_held()
+            && member::is_quorum(
+                &cluster,
+                pending,
+                place(&at),
+                &Vec::from_iter(group.iter().map(place)),
+            )
+    }
+
+    fn observe(&mut self, state: &State, at: usize) -> Observation {
+        let own = &state.processes[at];
+        Observation {
+            applied: own.position(own.applied),
+            leader: own
+                .leader
+                .map_or(MemberId::NONE, |it| state.processes[it].id),
+            term: Term(own.term),
+            log_end: own.end(),
+            ..member::observation(own.id, self.cluster(own))
+        }
+    }
+
+    /// Passes an event to a machine, and stores its record. Returns the actions.
+    fn handle(
+        &mut self,
+        own: &mut Process,
+        mut machine: Machine,
+        seen: &Observation,
+        event: Event,
+    ) -> Vec<Action> {
+        let actions = machine.handle(event, seen, NOW);
+        machine.handle(
+            Event::Stored(Ok(Box::new(machine.record().clone()))),
+            seen,
+            NOW,
+        );
+        let proposed = machine.statement(seen).joiner.map(|it| it.proposed);
+        let key = format!("{:?}", (machine.record(), machine.gate(), proposed));
+        own.machine = *self.numbers.entry(key).or_insert_with(|| {
+            self.machines.push(machine);
+            self.machines.len() - 1
+        });
+        actions
+    }
+
+    fn start(&mut self, state: &mut State, at: usize, record: Record) {
+        let (seen, own) = (self.observe(state, at), &mut state.processes[at]);
+        let token = u64::from(self.scene == Scene::OtherToken && at >= self.voters);
+        let machine = member::start(&seen, &urls(own.address), Some(token), record);
+        own.is_up = true;
+        self.handle(own, machine, &seen, Event::Tick);
+    }
+
+    fn rehearsal() -> Answer {
+        let own = Member {
+            id: MemberId(99),
+            peer_urls: urls(REHEARSAL),
+            ..Member::default()
+        };
+        let seen =
+            member::observation(own.id, Arc::new(Cluster::from_members(ClusterId(2), [own])));
+        let record = Record {
+            orders: Orders::default().after_recovery(ClusterId(1)),
+            ..Record::default()
+        };
+        Answer::Running(Box::new(
+            member::start(&seen, &urls(REHEARSAL), None, record).statement(&seen),
+        ))
+    }
+
+    fn propose(&mut self, own: &mut Process, change: Change) {
+        let known = self.changes.iter().position(|it| *it == change);
+        self.changes.extend(known.is_none().then_some(change));
+        if let Some(last) = own.log.last().filter(|_| own.applied == own.log.len()) {
+            own.log.push(Entry {
+                change: known.or(Some(self.changes.len() - 1)),
+                ..*last
+            });
+        }
+    }
+
+    /// `--join` leads to every process.
+    fn round(&mut self, state: &State, at: usize) -> State {
+        let mut answers = Answers::new();
+        for (to, other) in state.processes.iter().enumerate() {
+            if to != at && self.reaches(state, at, to) {
+                let seen = self.observe(state, to);
+                let statement = self.machines[other.machine].statement(&seen);
+                answers.insert(
+                    urls(other.address).concat(),
+                    Answer::Running(Box::new(statement)),
+                );
+            }
+        }
+        answers.extend(
+            (self.scene == Scene::Rehearsal).then(|| (urls(REHEARSAL).concat(), Self::rehearsal())),
+        );
+        let (mut seen, mut next) = (self.observe(state, at), state.clone());
+        let links = self
+            .connected(state, at)
+            .into_iter()
+            .map(|it| (state.processes[it].id, Link::Stable));
+        seen.links = links.collect();
+        let own = &mut next.processes[at];
+        let mut machine = self.machines[own.machine].clone();
+        machine.handle(Event::Tick, &seen, NOW);
+        for action in self.handle(own, machine, &seen, Event::Searched(answers.into(), None)) {
+            match action {
+                Action::End => (own.has_ended, own.is_up, own.leader) = (true, false, None),
+                Action::Execute(_, Step::Propose(change), _) => self.propose(own, change),
+                _ => {}
+            }
+        }
+        next
+    }
+
+    fn elect(&mut self, state: &State, at: usize) -> Option<State> {
+        let (own, mut group) = (&state.processes[at], self.connected(state, at));
+        let term = group.iter().map(|it| state.processes[*it].term).max()? + 1;
+        group.retain(|it| {
+            state.processes[*it].leader.is_none() && state.processes[*it].end() <= own.end()
+        });
+        if own.leader.is_some() || !self.can_lead(state, at, &group) {
+            return None;
+        }
+        let mut next = state.clone();
+        for voter in &group {
+            (next.processes[*voter].term, next.processes[*voter].leader) = (term, Some(at));
+        }
+        let is_foreign =
+            group.iter().all(|it| !self.is_protected(*it)) && self.scene != Scene::UnseenClone;
+        next.processes[at].log.push(Entry {
+            term,
+            is_foreign,
+            change: None,
+        });
+        Some(next)
+    }
+
+    /// The followers get the log, and what the leader has applied. Only then does it apply more.
+    fn replicate(&mut self, state: &State, at: usize) -> Result<State, String> {
+        let (own, mut next) = (&state.processes[at], state.clone());
+        for to in self.connected(state, at) {
+            let other = &mut next.processes[to];
+            require(
+                own.log.starts_with(&other.log[..other.applied]),
+                to,
+                "meets a leader without its committed entries",
+            )?;
+            (other.term, other.leader, other.log) = (own.term, Some(at), own.log.clone());
+            other.applied = other.applied.max(own.applied);
+        }
+        next.processes[at].applied = own.log.len();
+        Ok(next)
+    }
+
+    /// Lets each process notice that it has lost its quorum or its leader.
+    fn settle(&mut self, mut state: State) -> State {
+        for at in 0..state.processes.len() {
+            if state.processes.iter().all(|it| it.leader != Some(at)) {
+                continue;
+            }
+            let (group, own) = (self.connected(&state, at), &state.processes[at]);
+            let leads = own.leader == Some(at)
+                && group.iter().all(|it| state.processes[*it].term <= own.term)
+                && self.can_lead(&state, at, &group);
+            for (to, other) in state.processes.iter_mut().enumerate() {
+                other
+                    .leader
+                    .take_if(|it| *it == at && !(leads && group.contains(&to)));
+            }
+        }
+        state
+    }
+
+    fn step(&mut self, state: &State, at: usize, kind: Kind) -> Result<Option<State>, String> {
+        let own = &state.processes[at];
+        Ok(match kind {
+            Kind::Election if own.is_up && own.leader.is_none() => self.elect(state, at),
+            Kind::Round if own.is_up => Some(self.round(state, at)),
+            Kind::Replication if own.leader == Some(at) => Some(self.replicate(state, at)?),
+            Kind::Start if !own.is_up && !own.has_ended => {
+                let mut next = state.clone();
+                self.start(&mut next, at, self.machines[own.machine].record().clone());
+                Some(next)
+            }
+            _ => None,
+        })
+    }
+
+    fn check(&self, at: usize, own: &Process) -> Result<(), String> {
+        require(own.term < 20, at, "is in an endless series of elections")?;
+        if !self.is_protected(at) || matches!(self.scene, Scene::Move(_)) {
+            return Ok(());
+        }
+        let machine = &self.machines[own.machine];
+        let standing = &machine.record().standing;
+        let is_in_place = |(id, place): (&MemberId, &Vec<String>)| {
+            let original = id.0 as usize - 1;
+            !self.is_protected(original) || *place == urls(original)
+        };
+        require(!own.has_ended, at, "believes that it was removed")?;
+        require(
+            machine.record().replaced_at.is_none() && machine.record().outgrown_at.is_none(),
+            at,
+            "stays out of its cluster",
+        )?;
+        require(
+            standing.agreed.is_empty(),
+            at,
+            "agrees to a move of all voters",
+        )?;
+        require(
+            standing.listing.places.iter().all(is_in_place),
+            at,
+            "lists a copy",
+        )?;
+        require(
+            own.log.iter().all(|it| !it.is_foreign),
+            at,
+            "has an entry of the copies",
+        )
+    }
+
+    fn faults(&mut self, state: &State, at: usize, out: &mut Successors<State>) {
+        let (mut killed, is_protected) = (state.clone(), self.is_protected(at));
+        (killed.processes[at].is_up, killed.processes[at].leader) = (false, None);
+        if matches!(self.scene, Scene::Move(_)) {
+            let mut moved = killed.clone();
+            moved.processes[at].address += 10;
+            out.faults.push(((at, "moves"), moved));
+        }
+        if at == self.voters {
+            let mut ended = State {
+                has_firewall: false,
+                ..state.clone()
+            };
+            for copy in &mut ended.processes[at..] {
+                (copy.is_up, copy.has_ended, copy.leader) = (false, true, None);
+            }
+            out.faults.push(((at, "and all other copies end"), ended));
+        }
+        // No program can tell a copy that has neither seen its original nor agreed to a move from a moved machine.
+        let has_unseen_copy = state.processes.get(at + self.voters).is_some_and(|copy| {
+            let standing = &self.machines[copy.machine].record().standing;
+            !copy.has_ended
+                && !standing.copies.contains(&standing.instance)
+                && standing.moves.is_empty()
+        });
+        if !(has_unseen_copy && matches!(self.scene, Scene::Drill | Scene::Capture)) {
+            out.faults.push(((at, "is killed"), killed));
+        }
+        let own = &state.processes[at];
+        if !is_protected
+            && self.scene == Scene::Drill
+            && own.leader == Some(at)
+            && own.id != MemberId(1)
+            && !self.cluster(own).is_removed(MemberId(1))
+        {
+            let mut next = state.clone();
+            self.propose(&mut next.processes[at], Change::Remove(MemberId(1), None));
+            out.faults.push(((at, "removes a member"), next));
+        }
+    }
+}
+
+impl System for Bystanders {
+    type State = State;
+
+    fn first_state(&mut self) -> State {
+        let (copies, movers) = match self.scene {
+            Scene::Drill | Scene::Clones | Scene::OtherToken => (self.voters, 0),
+            Scene::Capture => (self.voters / 2 + 1, 0),
+            Scene::UnseenClone => (1, 0),
+            Scene::Rehearsal => (0, 0),
+            Scene::Move(movers) => (0, movers),
+        };
+        let process = |at: usize| Process {
+            id: MemberId((at % self.voters) as u64 + 1),
+            address: if at < movers { at + 10 } else { at },
+            ..Process::default()
+        };
+        let mut state = State {
+            processes: (0..self.voters + copies).map(process).collect(),
+            has_firewall: matches!(self.scene, Scene::Drill | Scene::Capture),
+        };
+        for at in 0..state.processes.len() {
+            let others = (1..=self.voters as u64)
+                .map(MemberId)
+                .filter(|id| *id != state.processes[at].id);
+            let record = Record {
+                joiners: others.collect(),
+                ..Record::default()
+            };
+            self.start(&mut state, at, record);
+        }
+        for at in 0..if self.scene == Scene::Clones {
+            state.processes.len()
+        } else {
+            self.voters
+        } {
+            state = self.round(&state, at);
+        }
+        // The cluster has gone on since the copies were made. In a capture, it has applied more than they will.
+        if let Some(mut led) = self.elect(&state, 0) {
+            let own = &mut led.processes[0];
+            own.log = own
+                .log
+                .repeat(if self.scene == Scene::Capture { 20 } else { 1 });
+            own.applied = own.log.len();
+            state = self.replicate(&led, 0).expect("equal logs");
+        }
+        state
+    }
+
+    fn successors(&mut self, state: &State) -> Result<Successors<State>, String> {
+        let (mut out, all) = (Successors::default(), 0..state.processes.len());
+        all.clone()
+            .try_for_each(|at| self.check(at, &state.processes[at]))?;
+        for (kind, name) in STEPS {
+            for at in all.clone() {
+                let Some(next) = self.step(state, at, kind)?.filter(|it| it != state) else {
+                    continue;
+                };
+                let steps = if out.automatic.is_empty() {
+                    &mut out.automatic
+                } else {
+                    &mut out.faults
+                };
+                steps.push(((at, name), self.settle(next)));
+                if !self.has_faults {
+                    return Ok(out);
+                }
+            }
+        }
+        if matches!(self.scene, Scene::Drill | Scene::Capture) {
+            let next = State {
+                has_firewall: !state.has_firewall,
+                ..state.clone()
+            };
+            out.faults
+                .push(((0, "sees the firewall open or close"), next));
+        }
+        for at in all.filter(|at| state.processes[*at].is_up) {
+            self.faults(state, at, &mut out);
+        }
+        out.faults = out
+            .faults
+            .into_iter()
+            .map(|(action, next)| (action, self.settle(next)))
+            .collect();
+        Ok(out)
+    }
+
+    fn end_faults(&mut self) {
+        self.has_faults = false;
+    }
+
+    fn is_whole(&self, state: &State) -> bool {
+        state.processes.iter().enumerate().all(|(at, own)| {
+            let standing = &self.machines[own.machine].record().standing;
+            let is_listed = standing.agreed.is_empty()
+                && standing.listing.places.get(&own.id) == Some(&urls(own.address));
+            !self.is_protected(at) || (own.leader.is_some() && is_listed)
+        })
+    }
+
+    fn must_heal(&self, _state: &State) -> bool {
+        true
+    }
+}

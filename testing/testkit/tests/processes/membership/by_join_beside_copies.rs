@@ -1,0 +1,331 @@
+//! A healthy cluster with `--join` ignores copies and strangers.
+
+use std::path::Path;
+
+use ferrite_testkit::ServerKind::{Ferrite, Ferrite03};
+use ferrite_testkit::{
+    Cluster, NameServer, Outcome, WAIT_TIMEOUT, put_until_accepted, run, run_ferrite,
+};
+
+use super::by_join::{
+    etcdctl, leave, machines, members_until, new_url, order, says, start, start_at,
+    steady_machines, three_voters, vote,
+};
+use super::by_join_after_recovery::recover;
+use crate::beside_others;
+
+fn copy(from: &Path, to: &Path) {
+    let arguments = ["-aT".as_ref(), "--sparse=always".as_ref(), from, to];
+    assert_eq!(run("cp".as_ref(), &arguments, WAIT_TIMEOUT).code(), Some(0));
+}
+
+/// Stops the three voters, and copies their disks to the next three machines.
+fn copy_voters(cluster: &Cluster) {
+    kill(cluster, &[0, 1, 2]);
+    (0..3).for_each(|at| {
+        copy(
+            cluster.member(at).data_dir(),
+            cluster.member(at + 3).data_dir(),
+        )
+    });
+}
+
+fn kill(cluster: &Cluster, indexes: &[usize]) {
+    indexes.iter().for_each(|at| cluster.member(*at).kill9());
+}
+
+fn trust(cluster: &Cluster, at: usize, believed: usize, timeout: &str) -> Outcome {
+    let directory = cluster.member(at).data_dir().to_str().expect("text");
+    run_ferrite(
+        "etcdutl",
+        &[
+            "trust",
+            "--timeout",
+            timeout,
+            "--data-dir",
+            directory,
+            cluster.member(believed).peer_url(),
+        ],
+    )
+}
+
+fn trusts(cluster: &Cluster, at: usize, believed: usize) {
+    let outcome = trust(cluster, at, believed, "25s");
+    assert_eq!(outcome.code(), Some(0), "{}", outcome.stderr);
+}
+
+/// Checks that these members take writes, and have one key and not the other.
+async fn serve(cluster: &Cluster, indexes: &[usize], present: &str, absent: &str) {
+    for at in indexes {
+        put_until_accepted(&cluster.client(*at), "other").await;
+        let keys = etcdctl(cluster, *at, "get --consistency=s --keys-only --from-key a")
+            .await
+            .stdout;
+        assert!(
+            keys.contains(present) && !keys.contains(absent),
+            "m{at}: {keys}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn production_ignores_a_drill_that_has_applied_more_and_has_removed_a_member() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(steady_machines(7)).await;
+    let ids = vote(&cluster, &[0, 1, 2]).await;
+    copy_voters(&cluster);
+    start(&cluster, &[3, 4, 5], &[]);
+    assert_eq!(vote(&cluster, &[3, 4, 5]).await, ids);
+    for _ in 0..50 {
+        put_until_accepted(&cluster.client(4), "drill").await;
+    }
+    leave(&cluster, 3).await;
+    kill(&cluster, &[3]);
+    // Alone, a member has only the copies to believe.
+    start(&cluster, &[0], &[]);
+    says(&cluster, 0, "belongs to its cluster or to a copy").await;
+    start(&cluster, &[1, 2], &[]);
+    put_until_accepted(&cluster.client(0), "production").await;
+    says(&cluster, 1, "a second cluster with the ID of this one").await;
+    serve(&cluster, &[0, 1, 2], "production", "drill").await;
+    serve(&cluster, &[4, 5], "drill", "production").await;
+    start(&cluster, &[6], &[]);
+    says(&cluster, 6, "two clusters with one ID").await;
+    assert_eq!(vote(&cluster, &[0, 1, 2]).await, ids);
+}
+
+#[tokio::test]
+async fn a_voter_that_copies_have_captured_cannot_harm_the_majority() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(6)).await;
+    copy_voters(&cluster);
+    start(&cluster, &[2, 3, 4], &[]);
+    put_until_accepted(&cluster.client(2), "drill").await;
+    kill(&cluster, &[3, 4]);
+    start(&cluster, &[0, 1], &[]);
+    for _ in 0..50 {
+        put_until_accepted(&cluster.client(0), "production").await;
+    }
+    says(&cluster, 2, "etcdutl trust").await;
+    trusts(&cluster, 2, 0);
+    serve(&cluster, &[0, 1, 2], "production", "drill").await;
+}
+
+#[tokio::test]
+async fn clones_take_no_place_in_a_restart_and_one_replaces_its_dead_original() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(steady_machines(6)).await;
+    let ids = vote(&cluster, &[0, 1, 2]).await;
+    copy_voters(&cluster);
+    start(&cluster, &[0, 1, 2], &[]);
+    cluster.wait_healthy().await;
+    start(&cluster, &[3, 4, 5], &[]);
+    for at in 3..6 {
+        says(&cluster, at, "another process runs there").await;
+    }
+    for at in 0..3 {
+        kill(&cluster, &[at]);
+        says(&cluster, at + 3, "it is a copy").await;
+        put_until_accepted(&cluster.client((at + 1) % 3), "key").await;
+        start(&cluster, &[at], &[]);
+        put_until_accepted(&cluster.client(at), "key").await;
+    }
+    // The clones remember what they are, so they form no cluster.
+    kill(&cluster, &[0, 1, 2, 3, 4, 5]);
+    start(&cluster, &[3, 4, 5], &[]);
+    says(&cluster, 3, "no leader for").await;
+    start(&cluster, &[1, 2], &[]);
+    assert_eq!(vote(&cluster, &[1, 2, 3]).await, ids);
+}
+
+#[tokio::test]
+async fn copies_with_another_token_form_a_cluster_of_their_own() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(7)).await;
+    copy_voters(&cluster);
+    start(&cluster, &[1, 2], &[]);
+    order(&cluster, 1, "cluster resize 5").await;
+    let staging = ["--initial-cluster-token=staging"];
+    for at in [3, 6] {
+        start(&cluster, &[at], &staging);
+        says(&cluster, at, "another --initial-cluster-token").await;
+    }
+    start(&cluster, &[4, 5], &staging);
+    put_until_accepted(&cluster.client(3), "staging").await;
+    says(&cluster, 6, "admits 3 voters").await;
+    start(&cluster, &[0], &[]);
+    serve(&cluster, &[0, 1, 2], "other", "staging").await;
+    vote(&cluster, &[0, 1, 2]).await;
+}
+
+#[tokio::test]
+async fn only_a_rehearsal_at_a_listed_address_stops_members_and_a_command_ends_that() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(6)).await;
+    copy_voters(&cluster);
+    recover(&cluster, 3);
+    start(&cluster, &[3], &[]);
+    put_until_accepted(&cluster.client(3), "rehearsal").await;
+    start(&cluster, &[1], &[]);
+    says(&cluster, 1, "or was rehearsed there").await;
+    start(&cluster, &[2], &[]);
+    serve(&cluster, &[1, 2], "other", "rehearsal").await;
+
+    kill(&cluster, &[1, 2, 3]);
+    start_at(&cluster, 3, cluster.member(0).peer_url(), &[]);
+    put_until_accepted(&cluster.client(3), "rehearsal").await;
+    for at in [1, 2] {
+        start(&cluster, &[at], &[]);
+        says(&cluster, at, "To keep this cluster instead").await;
+    }
+    assert!(
+        trust(&cluster, 1, 0, "1s")
+            .stderr
+            .contains("has not taken the order")
+    );
+    (1..3).for_each(|at| trusts(&cluster, at, at));
+    kill(&cluster, &[1, 2]);
+    start(&cluster, &[1, 2], &[]);
+    serve(&cluster, &[1, 2], "other", "rehearsal").await;
+}
+
+#[tokio::test]
+async fn a_disk_from_before_the_cluster_grew_serves_no_write() {
+    let _shared = beside_others().await;
+    let cluster = machines(3).build();
+    let (first, old) = (cluster.member(0), cluster.scratch().join("old"));
+    // Its flag leads to no other member, so it learns of them only by their calls.
+    first.start_as_with(
+        Ferrite,
+        &[
+            "--join",
+            first.peer_url(),
+            "--auto-init",
+            "--cluster-size=1",
+        ],
+    );
+    order(&cluster, 0, "cluster resize 3").await;
+    first.terminate().await;
+    copy(first.data_dir(), &old);
+    first.start();
+    start(&cluster, &[1, 2], &[]);
+    vote(&cluster, &[0, 1, 2]).await;
+    first.kill9();
+    put_until_accepted(&cluster.client(1), "later").await;
+    std::fs::remove_dir_all(first.data_dir()).expect("a directory");
+    copy(&old, first.data_dir());
+    first.start();
+    says(&cluster, 0, "from before the cluster grew").await;
+    assert_ne!(
+        etcdctl(&cluster, 0, "--command-timeout=1s put alone v")
+            .await
+            .code(),
+        Some(0)
+    );
+    trusts(&cluster, 0, 1);
+    serve(&cluster, &[0], "later", "alone").await;
+    vote(&cluster, &[0, 1, 2]).await;
+}
+
+#[tokio::test]
+async fn a_directory_that_has_outlived_its_peers_waits_for_a_command() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(5)).await;
+    for (dead, spare, voters) in [(0, 3, [2, 1, 3]), (1, 4, [2, 3, 4])] {
+        kill(&cluster, &[dead]);
+        start(&cluster, &[spare], &[]);
+        vote(&cluster, &voters).await;
+    }
+    start(&cluster, &[0], &[]);
+    says(&cluster, 0, "etcdutl trust").await;
+    assert!(
+        !cluster
+            .member(0)
+            .data_dir()
+            .join("member/log-fault")
+            .exists()
+    );
+    trusts(&cluster, 0, 3);
+    says(&cluster, 0, "admits 3 voters").await;
+}
+
+#[tokio::test]
+async fn spares_forget_a_cluster_to_which_their_name_has_pointed() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(6)).await;
+    let other = cluster.member(5);
+    let url = new_url();
+    let alone = [
+        "--join",
+        &url,
+        "--listen-peer-urls",
+        &url,
+        "--initial-advertise-peer-urls",
+        &url,
+        "--auto-init",
+        "--cluster-size=1",
+    ];
+    other.start_as_with(Ferrite, &alone);
+    other.ready(WAIT_TIMEOUT).await;
+    let host = |url: &str| {
+        (
+            "localhost",
+            url.rsplit(':')
+                .next()
+                .and_then(|it| it.parse().ok())
+                .expect("a port"),
+        )
+    };
+    let (name, right) = (
+        "_etcd-server._tcp.example.test.",
+        [0, 3, 4].map(|at| host(cluster.member(at).peer_url())),
+    );
+    let dns = NameServer::start(&[(name, &right)], false);
+    for at in [3, 4] {
+        cluster.member(at).start_once_in(
+            &[("FERRITE_DNS", dns.address())],
+            &["--join=example.test".into()],
+        );
+        says(&cluster, at, "admits 3 voters").await;
+    }
+    dns.list(name, &[host(&url)]);
+    for at in [3, 4] {
+        says(&cluster, at, "different histories").await;
+    }
+    dns.list(name, &right);
+    kill(&cluster, &[2]);
+    members_until(&cluster, 0, |all| all.iter().all(|it| it.name != "m2")).await;
+}
+
+#[tokio::test]
+#[ignore = "needs FERRITE_0_3"]
+async fn members_move_at_each_step_of_an_upgrade_from_0_3() {
+    let _shared = beside_others().await;
+    let cluster = machines(3).build();
+    for upgraded in 0..=3 {
+        let urls = [new_url(), new_url(), new_url()];
+        kill(&cluster, &[0, 1, 2]);
+        for (at, url) in urls.iter().enumerate() {
+            let flags = [
+                "--join",
+                &urls[0],
+                "--listen-peer-urls",
+                url,
+                "--initial-advertise-peer-urls",
+                url,
+                "--auto-init",
+            ];
+            cluster
+                .member(at)
+                .start_as_with(if at < upgraded { Ferrite } else { Ferrite03 }, &flags);
+        }
+        for at in 0..3 {
+            members_until(&cluster, at, |all| {
+                all.iter().all(|it| urls.contains(&it.peer_urls[0]))
+            })
+            .await;
+            put_until_accepted(&cluster.client(at), &format!("key{upgraded}")).await;
+        }
+    }
+    serve(&cluster, &[0, 1, 2], "key0", "key4").await;
+}
