@@ -6,7 +6,8 @@ use ferrite_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
 use crate::history::History;
-use crate::wait::{State, Wait};
+use crate::reason::Reason;
+use crate::wait::Wait;
 
 /// What a data directory records about its member. It stays readable when the log is not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -36,11 +37,7 @@ pub fn wait_for_volumes(database: Option<Identity>, log: Identity) -> Option<Wai
         (database.cluster_id, database.member_id) == (log.cluster_id, log.member_id);
     let fits =
         !database.contradicts(log) || (is_same_member && database.history.continues(log.history));
-    (!fits).then(|| Wait {
-        state: State::Start,
-        reason: "--data-dir and --wal-dir have different histories or cluster IDs".into(),
-        way_out: "Mount both volumes of this member. If you have put matching log files back, delete the file history in --wal-dir. If a volume is lost, replace the member; see docs/recover/disaster-recovery.md",
-    })
+    (!fits).then(|| Reason::OtherVolume.wait())
 }
 
 /// Why a data directory that has been in use cannot be recovered.

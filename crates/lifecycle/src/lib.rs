@@ -34,6 +34,7 @@ pub mod log_segments;
 pub mod machine;
 pub mod observation;
 pub mod orders;
+mod reason;
 pub mod record;
 pub mod rejoin;
 pub mod repair;
@@ -42,4 +43,5 @@ pub mod succession;
 pub mod updated_learners;
 mod wait;
 
+pub use reason::Reason;
 pub use wait::{Backoff, State, Topic, Wait};

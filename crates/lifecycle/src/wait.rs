@@ -89,38 +89,6 @@ pub struct Wait {
     pub way_out: &'static str,
 }
 
-impl Wait {
-    /// The wait of a cluster whose witness does not help to remove the leader.
-    pub fn removal_of_only_copy() -> Wait {
-        Wait {
-            state: State::Quorum,
-            reason: "no write passes, because the log holds the removal of the leader, which has the only copy".into(),
-            way_out: "Start the other member with data. If there is none, stop the leader and run etcdutl recover on it; see docs/start/two-sites.md",
-        }
-    }
-
-    /// The wait of a member that gets messages of another program under the ID of the witness. `etcdctl` knows its state.
-    pub fn false_witness() -> Wait {
-        Wait {
-            state: State::Witness,
-            reason: "another program runs under the ID of the witness, and counts for no quorum"
-                .into(),
-            way_out: "Stop it, and give that machine a new ID; see docs/start/two-sites.md",
-        }
-    }
-
-    /// The wait of a cluster whose witness refuses its vote to this member.
-    pub fn behind_witness(member: &str) -> Wait {
-        Wait {
-            state: State::Quorum,
-            reason: format!(
-                "{member} cannot be elected, because it lacks entries that the witness has acknowledged: it was behind, or it runs etcd and has lost power while it led alone"
-            ),
-            way_out: "Start the other member with data. If that is lost for good, etcdutl recover gives those entries up; see docs/start/two-sites.md",
-        }
-    }
-}
-
 /// Growing pauses between attempts.
 #[derive(Debug, Clone)]
 pub struct Backoff {

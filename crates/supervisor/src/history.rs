@@ -7,7 +7,7 @@ use ferrite_datadir::history_file::HistoryFile;
 use ferrite_lifecycle::answer::adopted_history;
 use ferrite_lifecycle::observation::Observation;
 use ferrite_lifecycle::succession::real_urls;
-use ferrite_lifecycle::{Backoff, State, Topic, Wait};
+use ferrite_lifecycle::{Backoff, Reason, Topic, Wait};
 use ferrite_node::handle::history_filter::HistoryFilter;
 use ferrite_node::{Node, hex};
 use ferrite_proto::MemberId;
@@ -65,12 +65,7 @@ pub async fn report(supervisor: Supervisor, node: Node, has_static_flags: bool) 
         let lacks_quorum = (is_new_restore
             && node.status().leader() == MemberId::NONE
             && Instant::now() > election_ends)
-            .then(|| Wait {
-                state: State::History,
-                reason: "this member was restored, and reaches no quorum of restored members"
-                    .into(),
-                way_out: "Restore the other members from the same snapshot, and start them",
-            });
+            .then(|| Reason::FewRestored.wait());
         supervisor.set_wait(Topic::History, wait.or(lacks_quorum));
     }
 }
@@ -78,12 +73,5 @@ pub async fn report(supervisor: Supervisor, node: Node, has_static_flags: bool) 
 /// The wait of a member that has refused others since the last call.
 pub(crate) fn refusals(filter: &HistoryFilter) -> Option<Wait> {
     let refused: Vec<String> = filter.take_refused().into_iter().map(hex).collect();
-    (!refused.is_empty()).then(|| Wait {
-            state: State::History,
-            reason: format!(
-                "these members have the same cluster ID and another history, because one side was restored or bootstrapped again, or has started with --force-new-cluster: {}",
-                refused.join(", ")
-            ),
-            way_out: "During a restore, restore the remaining members. Otherwise choose the data to keep, and replace the other members; see docs/recover/disaster-recovery.md",
-        })
+    (!refused.is_empty()).then(|| Reason::OtherHistories(refused.join(", ")).wait())
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ferrite_lifecycle::{State, Topic, Wait};
+use ferrite_lifecycle::{Reason, Topic, Wait};
 use ferrite_node::{Node, hex};
 use ferrite_proto::MemberId;
 
@@ -25,7 +25,7 @@ pub(crate) async fn report(supervisor: Supervisor, node: Node) {
         let now = tokio::time::Instant::now();
         let wait = match node.status().leader() {
             MemberId::NONE if node.status().core().leadership.is_behind_witness => {
-                Some(Wait::behind_witness("this member"))
+                Some(Reason::BehindWitness("this member".into()).wait())
             }
             MemberId::NONE if node.config().join.is_some() && now >= since + first => {
                 VoterReachability::of(&node).wait()
@@ -35,10 +35,10 @@ pub(crate) async fn report(supervisor: Supervisor, node: Node) {
                 .core()
                 .leadership
                 .is_removal_held
-                .then(Wait::removal_of_only_copy),
+                .then(|| Reason::RemovalOfOnlyCopy.wait()),
         };
         let has_false_witness = node.status().core().leadership.has_false_witness;
-        let wait = wait.or_else(|| has_false_witness.then(Wait::false_witness));
+        let wait = wait.or_else(|| has_false_witness.then(|| Reason::FalseWitness.wait()));
         supervisor.set_wait(Topic::Quorum, wait);
         if node.status().leader() != MemberId::NONE {
             since = now;
@@ -85,11 +85,8 @@ impl VoterReachability {
     }
 
     fn wait(&self) -> Option<Wait> {
-        (self.voters > 0 && self.reached < self.voters).then(|| Wait {
-            state: State::Quorum,
-            reason: format!("this member reaches {} of {} voters, and has no leader. A voter whose move is not committed counts only together with all", self.reached, self.voters),
-            way_out: "Start the other members with their data. If that is lost for good, use etcdutl recover; see docs/recover/disaster-recovery.md",
-        })
+        (self.voters > 0 && self.reached < self.voters)
+            .then(|| Reason::FewVoters(self.reached, self.voters).wait())
     }
 
     fn log(&self, waited: Duration) {

@@ -8,7 +8,7 @@ use ferrite_lifecycle::answer::{Answer, Answers, Request};
 use ferrite_lifecycle::join::search::{Found, Search};
 use ferrite_lifecycle::start::{LISTEN_TIME, Removal};
 use ferrite_lifecycle::succession::real_urls;
-use ferrite_lifecycle::{Backoff, State, Topic, Wait, repair};
+use ferrite_lifecycle::{Backoff, Reason, State, Topic, Wait, repair};
 use ferrite_membership::{Cluster, ClusterId};
 use ferrite_node::background::versions;
 use ferrite_node::recovery::directories;
@@ -100,11 +100,7 @@ pub fn start(
             }
             Attempt::Waits(_) => {}
             Attempt::Advanced => {
-                let wait = Wait {
-                    state: State::Start,
-                    reason: "the member had to heal again after it was healed".into(),
-                    way_out: "If this repeats, check the disk",
-                };
+                let wait = Reason::HealedAgain.wait();
                 supervisor.set_wait(Topic::Start, Some(wait));
                 std::thread::sleep(repeats.pause());
             }
@@ -137,11 +133,7 @@ pub fn cause_of_removal(process: &Process, runtime: Handle) -> Result<Removal, S
         {
             return Ok(removal);
         }
-        let wait = Wait {
-            state: State::Removed,
-            reason: "the ID of this member was removed, and no member tells whether a rejoin has replaced it".into(),
-            way_out: "Start the other members. If this member was removed on purpose, stop it",
-        };
+        let wait = Reason::UnexplainedRemoval.wait();
         std::thread::sleep(backoff.pause());
         supervisor.set_wait(Topic::Start, Some(wait));
     }

@@ -12,8 +12,8 @@ use ferrite_membership::{ClusterId, Member, member_id};
 use super::search::joiners;
 use crate::answer::{Answer, Answers, Joiner, Plan};
 use crate::flags::is_other_token;
+use crate::reason::Reason;
 use crate::succession::same_urls;
-use crate::wait::{State, Wait};
 
 /// What an empty member does next.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,15 +29,7 @@ pub enum Step {
     /// Create the log of this cluster.
     Bootstrap(Plan),
     /// Ask again later.
-    Wait(Wait),
-}
-
-fn wait(reason: String, way_out: &'static str) -> Step {
-    Step::Wait(Wait {
-        state: State::Init,
-        reason,
-        way_out,
-    })
+    Wait(Reason),
 }
 
 /// Decides the next step. `own` was stated before the questions. An `order` to bootstrap comes with a random number.
@@ -76,28 +68,13 @@ fn propose(own: &Joiner, order: Option<u64>, answers: &Answers) -> Step {
     for (url, other) in joiners(answers) {
         let earlier = others.insert(&other.name, other);
         if other.name == own.name || earlier.is_some_and(|it| it.peer_urls != other.peer_urls) {
-            return wait(
-                format!(
-                    "the member at {url} and another one have the name {:?}",
-                    other.name
-                ),
-                "Give each member a --name of its own",
-            );
+            return Step::Wait(Reason::SameName(url.clone(), other.name.clone()));
         }
         if other.size != own.size {
-            return wait(
-                format!(
-                    "the member at {url} has --cluster-size={}, and this one {}",
-                    other.size, own.size
-                ),
-                "Give all members the same --cluster-size",
-            );
+            return Step::Wait(Reason::OtherSize(url.clone(), other.size, own.size));
         }
         if is_other_token(own.token, other.token) {
-            return wait(
-                format!("the member at {url} has another --initial-cluster-token"),
-                "Give all members the same token, or take that address out of --join",
-            );
+            return Step::Wait(Reason::OtherToken(url.clone()));
         }
         if let Some(plan) = &other.plan {
             return wait_for_coordinator(url, plan);
@@ -138,7 +115,7 @@ fn wait_for_order(own: &Joiner, others: &BTreeMap<&str, &Joiner>, answers: &Answ
         .map(|it| format!("{} at {}", it.name, it.peer_urls.join(",")))
         .collect();
     let mut reason = format!(
-        "--join finds no cluster, and {} of {} empty members: {}",
+        "{} of {} empty members: {}",
         seen.len(),
         own.size,
         seen.join(", ")
@@ -148,20 +125,15 @@ fn wait_for_order(own: &Joiner, others: &BTreeMap<&str, &Joiner>, answers: &Answ
             reason.push_str(&format!("; no answer at {url} ({error})"));
         }
     }
-    wait(
-        reason,
-        "For a new cluster, start all members, each with a peer URL of its own, and run etcdctl cluster init at one of them. Otherwise mount the volumes, and check --join and the network",
-    )
+    Step::Wait(Reason::NoCluster(reason))
 }
 
 fn wait_for_coordinator(who: &str, plan: &Plan) -> Step {
-    wait(
-        format!(
-            "{who} is promised to the new cluster {:x}, which {} has not started",
-            plan.cluster_id, plan.coordinator
-        ),
-        "Start the member that has had the order. If it is lost for good, delete the file member/promise in the data directories of the others",
-    )
+    Step::Wait(Reason::Promised(
+        who.to_owned(),
+        plan.cluster_id,
+        plan.coordinator.clone(),
+    ))
 }
 
 fn coordinate(plan: &Plan, answers: &Answers) -> Step {
@@ -184,10 +156,7 @@ fn coordinate(plan: &Plan, answers: &Answers) -> Step {
         .iter()
         .find(|(_, it)| it.plan.is_none() && !injected_bug!("bootstrap-without-promises"))
     {
-        Some((url, _)) => wait(
-            format!("the member at {url} has not agreed to the new cluster"),
-            "That member must reach the peer URL of this one, and see no member with data",
-        ),
+        Some((url, _)) => Step::Wait(Reason::NoPromise((*url).clone())),
         None => Step::Bootstrap(plan.clone()),
     }
 }

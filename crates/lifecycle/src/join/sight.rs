@@ -126,10 +126,27 @@ impl<'a> Sight<'a> {
 
     /// The instances that ask for the place of a process which is still there.
     pub(crate) fn doubles(&self) -> Vec<u64> {
+        // An agreed move may never begin, and its processes then ask as movers.
+        let has_original = |mover: &Process<'_>| {
+            let origin = mover
+                .standing
+                .listing
+                .places
+                .get(&mover.id)
+                .filter(|it| !same_urls(it, &mover.urls));
+            origin.is_some_and(|origin| {
+                self.others
+                    .iter()
+                    .any(|it| it.id == mover.id && same_urls(&it.urls, origin))
+            })
+        };
         let all = self.others.iter().chain([&self.own]);
-        all.filter(|it| it.is_misplaced() && !self.own.lists(it) && self.is_occupied(it.id))
-            .map(|it| it.standing.instance)
-            .collect()
+        all.filter(|it| match it.standing.agreed.is_empty() {
+            true => it.is_misplaced() && !self.own.lists(it) && self.is_occupied(it.id),
+            false => has_original(it),
+        })
+        .map(|it| it.standing.instance)
+        .collect()
     }
 
     /// Whether a process, this member or a peer has seen that process beside its original.

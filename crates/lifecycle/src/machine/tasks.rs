@@ -11,8 +11,9 @@ use crate::join::admission::{Admission, Refusal, newcomer, next_newcomer_id};
 use crate::join::departure;
 use crate::join::hindrance::Hindrance;
 use crate::observation::Observation;
+use crate::reason::Reason;
 use crate::rejoin::{self, Change, Step};
-use crate::wait::{State, Topic, Wait};
+use crate::wait::Topic;
 
 /// Most outsiders that are remembered, and most URLs of a request that are asked.
 const OUTSIDERS_MAX: usize = 32;
@@ -219,11 +220,7 @@ impl Machine {
                 return Vec::from_iter(failure.map(Action::Deny));
             }
             Work::Rejoin(None) => {
-                let wait = own.map(|it| Wait {
-                    state: State::Rejoin,
-                    reason: it.to_string(),
-                    way_out: "The rejoin continues by itself when all members run. To give the member up, stop it, and then remove its entries with etcdctl member remove",
-                });
+                let wait = own.map(|it| Reason::Rejoin(it.to_string()).wait());
                 self.set_wait(Topic::Rejoin, wait);
             }
             Work::Advance => {
@@ -232,11 +229,7 @@ impl Machine {
                     Some(it) if it.id == seen.id() => Some("this member is a learner, and the leader names what its promotion waits for".to_owned()),
                     _ => own.filter(|it| seen.leads() && matches!(it, Failure::Refused(_))).map(Failure::to_string),
                 };
-                let joining = reason.map(|reason| Wait {
-                    state: State::Join,
-                    reason,
-                    way_out: "The join continues by itself when that is so. To give the learner up, stop it",
-                });
+                let joining = reason.map(|reason| Reason::Join(reason).wait());
                 self.set_wait(
                     Topic::Join,
                     self.run.hindrance.as_ref().map(Hindrance::wait).or(joining),

@@ -15,7 +15,7 @@ impl Start<'_> {
             // The volume was mounted during the questions.
             _ if self.has_log()? => {}
             Step::Enter(_) => {}
-            Step::Wait(wait) => return Ok(Attempt::Waits(wait)),
+            Step::Wait(reason) => return Ok(Attempt::Waits(reason.wait())),
             Step::Propose(plan) => {
                 directories::check_writable(disk, config)?;
                 self.supervisor.tell(|it| it.planned(Some(plan)));

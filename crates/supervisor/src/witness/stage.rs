@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use ferrite_datadir::history_file::HistoryFile;
-use ferrite_lifecycle::Wait;
 use ferrite_lifecycle::join::addresses::{Addresses, Receipt};
 use ferrite_lifecycle::succession::are_related;
+use ferrite_lifecycle::{Reason, Wait};
 use ferrite_membership::Member;
 use ferrite_node::config::Config;
 use ferrite_proto::MemberId;
@@ -100,7 +100,7 @@ impl WitnessStage {
     /// What an operator must know while the witness keeps a member from being elected or removed.
     pub(super) fn wait(&self) -> Option<Wait> {
         if self.core.holds_removal() {
-            return Some(Wait::removal_of_only_copy());
+            return Some(Reason::RemovalOfOnlyCopy.wait());
         }
         let id = self
             .core
@@ -112,6 +112,6 @@ impl WitnessStage {
             .cluster
             .member(id)
             .map_or("", |it| &it.name);
-        Some(Wait::behind_witness(&format!("member {name} ({id:x})")))
+        Some(Reason::BehindWitness(format!("member {name} ({id:x})")).wait())
     }
 }

@@ -444,12 +444,10 @@ impl Bystanders {
             }
             out.faults.push(((at, "and all other copies end"), ended));
         }
-        // No program can tell a copy that has neither seen its original nor agreed to a move from a moved machine.
+        // No program can tell a copy that has neither seen its original nor had a leader from a moved machine.
         let has_unseen_copy = state.processes.get(at + self.voters).is_some_and(|copy| {
             let standing = &self.machines[copy.machine].record().standing;
-            !copy.has_ended
-                && !standing.copies.contains(&standing.instance)
-                && standing.moves.is_empty()
+            !copy.has_ended && !standing.copies.contains(&standing.instance) && copy.log.is_empty()
         });
         if !(has_unseen_copy && matches!(self.scene, Scene::Drill | Scene::Capture)) {
             out.faults.push(((at, "is killed"), killed));

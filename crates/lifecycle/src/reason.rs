@@ -1,0 +1,143 @@
+//! Reasons to wait. Those of a member without a log are an [`Obstacle`](crate::start::Obstacle), and those about copies a `Hindrance`.
+
+use ferrite_membership::ClusterId;
+
+use crate::wait::{State, Wait};
+
+/// Why a member waits.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Reason {
+    /// A start has healed the member twice.
+    #[error("the member had to heal again after it was healed")]
+    HealedAgain,
+    /// An operator or a rejoin has removed the ID.
+    #[error(
+        "the ID of this member was removed, and no member tells whether a rejoin has replaced it"
+    )]
+    UnexplainedRemoval,
+    /// The member reaches this many of so many voters.
+    #[error(
+        "this member reaches {0} of {1} voters, and has no leader. A voter whose move is not committed counts only together with all"
+    )]
+    FewVoters(usize, usize),
+    /// The restore of the cluster is not complete.
+    #[error("this member was restored, and reaches no quorum of restored members")]
+    FewRestored,
+    /// The member has refused these IDs.
+    #[error(
+        "these members have the same cluster ID and another history, because one side was restored or bootstrapped again, or has started with --force-new-cluster: {0}"
+    )]
+    OtherHistories(String),
+    /// One of the two volumes is late.
+    #[error("--data-dir and --wal-dir have different histories or cluster IDs")]
+    OtherVolume,
+    /// Why a rejoin does not advance.
+    #[error("{0}")]
+    Rejoin(String),
+    /// Why a learner is not promoted.
+    #[error("{0}")]
+    Join(String),
+    /// The witness does not help to remove the leader.
+    #[error(
+        "no write passes, because the log holds the removal of the leader, which has the only copy"
+    )]
+    RemovalOfOnlyCopy,
+    /// The member gets messages of another program under the ID of the witness.
+    #[error("another program runs under the ID of the witness, and counts for no quorum")]
+    FalseWitness,
+    /// The witness refuses its vote to this member.
+    #[error(
+        "{0} cannot be elected, because it lacks entries that the witness has acknowledged: it was behind, or it runs etcd and has lost power while it led alone"
+    )]
+    BehindWitness(String),
+    /// Two empty members have one name.
+    #[error("the member at {0} and another one have the name {1:?}")]
+    SameName(String, String),
+    /// Two empty members have different sizes.
+    #[error("the member at {0} has --cluster-size={1}, and this one {2}")]
+    OtherSize(String, usize, usize),
+    /// Two empty members have different tokens.
+    #[error("the member at {0} has another --initial-cluster-token")]
+    OtherToken(String),
+    /// What an empty member has found instead of a cluster.
+    #[error("--join finds no cluster, and {0}")]
+    NoCluster(String),
+    /// A member waits for the coordinator of a new cluster.
+    #[error("{0} is promised to the new cluster {1:x}, which {2} has not started")]
+    Promised(String, ClusterId, String),
+    /// The coordinator waits for a member.
+    #[error("the member at {0} has not agreed to the new cluster")]
+    NoPromise(String),
+}
+
+impl Reason {
+    /// The wait that a member publishes.
+    pub fn wait(&self) -> Wait {
+        let (state, way_out) = match self {
+            Reason::HealedAgain => (State::Start, "If this repeats, check the disk"),
+            Reason::UnexplainedRemoval => (
+                State::Removed,
+                "Start the other members. If this member was removed on purpose, stop it",
+            ),
+            Reason::FewVoters(..) => (
+                State::Quorum,
+                "Start the other members with their data. If that is lost for good, use etcdutl recover; see docs/recover/disaster-recovery.md",
+            ),
+            Reason::FewRestored => (
+                State::History,
+                "Restore the other members from the same snapshot, and start them",
+            ),
+            Reason::OtherHistories(..) => (
+                State::History,
+                "During a restore, restore the remaining members. Otherwise choose the data to keep, and replace the other members; see docs/recover/disaster-recovery.md",
+            ),
+            Reason::OtherVolume => (
+                State::Start,
+                "Mount both volumes of this member. If you have put matching log files back, delete the file history in --wal-dir. If a volume is lost, replace the member; see docs/recover/disaster-recovery.md",
+            ),
+            Reason::Rejoin(..) => (
+                State::Rejoin,
+                "The rejoin continues by itself when all members run. To give the member up, stop it, and then remove its entries with etcdctl member remove",
+            ),
+            Reason::Join(..) => (
+                State::Join,
+                "The join continues by itself when that is so. To give the learner up, stop it",
+            ),
+            Reason::RemovalOfOnlyCopy => (
+                State::Quorum,
+                "Start the other member with data. If there is none, stop the leader and run etcdutl recover on it; see docs/start/two-sites.md",
+            ),
+            Reason::FalseWitness => (
+                State::Witness,
+                "Stop it, and give that machine a new ID; see docs/start/two-sites.md",
+            ),
+            Reason::BehindWitness(..) => (
+                State::Quorum,
+                "Start the other member with data. If that is lost for good, etcdutl recover gives those entries up; see docs/start/two-sites.md",
+            ),
+            Reason::SameName(..) => (State::Init, "Give each member a --name of its own"),
+            Reason::OtherSize(..) => (State::Init, "Give all members the same --cluster-size"),
+            Reason::OtherToken(..) => (
+                State::Init,
+                "Give all members the same token, or take that address out of --join",
+            ),
+            Reason::NoCluster(..) => (
+                State::Init,
+                "For a new cluster, start all members, each with a peer URL of its own, and run etcdctl cluster init at one of them. Otherwise mount the volumes, and check --join and the network",
+            ),
+            Reason::Promised(..) => (
+                State::Init,
+                "Start the member that has had the order. If it is lost for good, delete the file member/promise in the data directories of the others",
+            ),
+            Reason::NoPromise(..) => (
+                State::Init,
+                "That member must reach the peer URL of this one, and see no member with data",
+            ),
+        };
+        Wait {
+            state,
+            reason: self.to_string(),
+            way_out,
+        }
+    }
+}
