@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use ferrite_lifecycle::record::Record;
+use ferrite_lifecycle::record::{Record, Standing};
 use ferrite_membership::ClusterId;
 
 use crate::disk::Disk;
@@ -44,11 +44,10 @@ pub fn write(disk: &Disk, data_dir: &DataDir, record: &Record) -> io::Result<()>
     )
 }
 
-/// Returns the peer URLs with which a member directory has last run, if it records them.
-pub fn last_urls(member_dir: &Path) -> Option<Vec<String>> {
-    let mut record: Record =
-        record_file::read(&Disk::real(), &member_dir.join(ORDERS_FILE)).ok()??;
-    record.standing.addresses.pop()
+/// Returns where a member directory has run and expects the members, if it records that.
+pub fn read_standing(member_dir: &Path) -> Option<Standing> {
+    let record: Record = record_file::read(&Disk::real(), &member_dir.join(ORDERS_FILE)).ok()??;
+    record.owner.map(|_| record.standing)
 }
 
 /// Writes the file of a member whose cluster replaces the old one.

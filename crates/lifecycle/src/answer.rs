@@ -100,7 +100,7 @@ pub struct Joiner {
     pub sees: Vec<String>,
     /// Its IDs and its history, unless it has no usable log.
     pub identity: Option<Identity>,
-    /// It stays out of its cluster, because a recovery has replaced that.
+    /// It stays out of its cluster, because a recovery has replaced that, or because its disk is outdated.
     pub is_replaced: bool,
     /// The new cluster that it proposes, or is promised to.
     pub plan: Option<Plan>,
@@ -110,7 +110,7 @@ pub struct Joiner {
     pub token: Option<u64>,
     /// A number that differs at each start of the process. Ferrite 0.3.0 states none.
     pub run: u64,
-    /// Where it expects the members, if it runs. Ferrite 0.3.0 states none.
+    /// Where it expects the members, once it has read that. Ferrite 0.3.0 states none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standing: Option<Standing>,
     /// The move of all voters that it is ready for.

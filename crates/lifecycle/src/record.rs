@@ -28,7 +28,7 @@ pub struct Record {
     pub joiners: BTreeSet<MemberId>,
     /// The listed URL at which this member, while it had no leader, has seen the cluster that replaces its own.
     pub replaced_at: Option<String>,
-    /// The URL at which this sole voter has seen that its cluster has more voters.
+    /// The URL at which this member has seen that its disk is from before the cluster grew.
     pub outgrown_at: Option<String>,
     /// The clusters that do not stop this member, because an operator has said so.
     pub ignored: BTreeSet<ClusterId>,

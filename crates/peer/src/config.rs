@@ -4,6 +4,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ferrite_membership::ClusterId;
 use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::Message;
 
@@ -13,7 +14,7 @@ pub struct Config {
     /// ID of this member.
     pub member_id: MemberId,
     /// ID of the cluster; every request between members must carry it.
-    pub cluster_id: u64,
+    pub cluster_id: ClusterId,
     /// Peer URLs this member advertises (header `X-PeerURLs`).
     pub local_peer_urls: Vec<String>,
     /// Version announced to peers, such as `3.7.5`.

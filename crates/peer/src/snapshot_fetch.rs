@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
+use ferrite_membership::ClusterId;
 use ferrite_proto::raftpb::Message;
 use ferrite_proto::{LogIndex, MemberId};
 use http::{Method, Request, StatusCode};
@@ -31,7 +32,7 @@ const TEXT_BYTES_MAX: usize = 64 << 10;
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotOffer {
     /// The ID of its cluster.
-    pub cluster_id: u64,
+    pub cluster_id: ClusterId,
     /// Whether the member is damaged, alarmed or empty. Ferrite 0.2.0 knows no other reason to avoid a source.
     pub damaged: bool,
     /// The size of the transfer in bytes.
@@ -48,7 +49,7 @@ pub struct SnapshotOffer {
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotRequest {
     /// The ID of the cluster.
-    pub cluster_id: u64,
+    pub cluster_id: ClusterId,
     /// The member that asks.
     pub member_id: MemberId,
     /// The lowest applied index that the database may have.
@@ -60,7 +61,7 @@ pub struct SnapshotRequest {
 #[serde(rename_all = "camelCase")]
 pub struct RevisionsRequest {
     /// The ID of the cluster.
-    pub cluster_id: u64,
+    pub cluster_id: ClusterId,
     /// The member that asks.
     pub member_id: MemberId,
     /// The main revision and the sub-revision of each put.

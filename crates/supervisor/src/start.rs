@@ -113,28 +113,21 @@ impl Start<'_> {
 
     /// Tells the machine if the member is about to run.
     fn begin(&self, attempt: &Attempt) -> Result<(), StartError> {
-        let (history, applied, entered) = match attempt {
+        let (history, applied) = match attempt {
             Attempt::Started(it) => (
                 &it.history,
                 (it.applier.cluster(), it.applier.progress().index),
-                &it.remotes,
             ),
-            Attempt::Witness(it) => (
-                &it.history,
-                (&it.record.cluster, it.record.committed().1),
-                &it.remotes,
-            ),
+            Attempt::Witness(it) => (&it.history, (&it.record.cluster, it.record.committed().1)),
             _ => return Ok(()),
         };
         let (identity, joins) = (history.identity(), self.config.join.is_some());
-        let entered = Cluster::from_members(identity.cluster_id, entered.iter().cloned());
         if joins {
             promise::release(self.disk, self.config)?;
         }
         let beginning = Beginning {
             identity,
             applied,
-            entered: Some(&entered).filter(|it| !it.members.is_empty()),
             is_forced: history.is_forced(),
             record: self.read_record(Some(identity))?,
             now: self.members.now(),
@@ -412,6 +405,7 @@ impl Start<'_> {
         bootstraps: bool,
     ) -> Result<Attempt, StartError> {
         let (disk, config) = (self.disk, self.config);
+        self.supervisor.tell(|it| it.entering(cluster));
         if config.is_witness {
             return Ok(Attempt::Witness(Box::new(witness::create(
                 disk, config, cluster, own, bootstraps,
@@ -449,7 +443,7 @@ impl Start<'_> {
         others.retain(|url| !self.config.peer_urls.contains(url));
         let offers = self.donors.offers(&others).into_iter().flatten().flatten();
         let sizes = offers
-            .filter(|it| it.cluster_id == cluster.id.0)
+            .filter(|it| it.cluster_id == cluster.id)
             .map(|it| it.bytes);
         let (database, segment) = (sizes.max().unwrap_or(0), self.disk.segment_bytes());
         let lack = |dir, needed| start::lack_of_space(self.disk.available_bytes(dir)?, needed);

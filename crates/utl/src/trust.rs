@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ferrite_cli::console;
-use ferrite_datadir::orders_file::last_urls;
+use ferrite_datadir::orders_file::read_standing;
 use ferrite_datadir::trust_file::Order;
 use ferrite_membership::initial::check_url;
 
@@ -26,21 +26,23 @@ pub fn run(data_dir: &Path, url: &str, timeout: Duration) -> Result<(), Failure>
         ErrorKind::WouldBlock => Failure::new(ERROR, "another etcdutl trust waits for this member"),
         _ => Error::io("write in", &member_dir)(error).into(),
     })?;
-    let own_urls = last_urls(&member_dir).ok_or_else(|| {
-        Failure::new(
-            ERROR,
-            format!(
-                "no member of this version has run in {} with --join",
-                data_dir.display()
-            ),
-        )
-    })?;
+    let own_urls = read_standing(&member_dir)
+        .and_then(|mut it| it.addresses.pop())
+        .ok_or_else(|| {
+            Failure::new(
+                ERROR,
+                format!(
+                    "no member of this version has run in {} with --join",
+                    data_dir.display()
+                ),
+            )
+        })?;
     let began = Instant::now();
     while !order.is_taken() {
         if !timeout.is_zero() && began.elapsed() > timeout {
             return Err(Failure {
                 hint: Some(format!(
-                    "The member must run and wait. The URL must be its own, {}, or that of a member which has the same cluster ID and another leader. See docs/recover/copies.md.",
+                    "The member must run and wait. The URL must be its own, {}, or that of a member which has the same cluster ID, the same token and another leader. A member whose own cluster has a quorum keeps its data. See docs/recover/copies.md.",
                     own_urls.join(",")
                 )),
                 ..Failure::new(ERROR, "the member has not taken the order")

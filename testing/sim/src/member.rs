@@ -353,8 +353,11 @@ impl Member {
         // With `--join`, a process remembers its plan and its request between attempts.
         if !std::mem::replace(&mut self.is_starting, true) || self.config.join.is_none() {
             self.starts += 1;
-            let random =
-                ferrite_membership::member_id(&self.config.peer_urls, "", Some(self.starts));
+            let random = ferrite_membership::member_id(
+                &self.config.peer_urls,
+                &self.config.name,
+                Some(self.starts),
+            );
             self.supervisor = Supervisor::new(&self.config, random.0);
         }
     }

@@ -21,7 +21,7 @@ pub(crate) enum Hindrance {
     )]
     Recovered(String),
     #[error(
-        "this data directory has one voter, and the member at {0} lists it among several: it is from before the cluster grew"
+        "this data directory lacks members that the member at {0} knows: it is from before the cluster grew"
     )]
     Outgrown(String),
     #[error(
@@ -92,7 +92,8 @@ impl Hindrance {
             return rival.map(Hindrance::Abandoned);
         }
         let Some(listed) = own.standing.place(own.id).filter(|_| own.is_misplaced()) else {
-            return rival.map(Hindrance::Twin);
+            let foreign = sight.foreign.iter().find(|it| it.running.is_led());
+            return rival.or(foreign.map(|it| it.url())).map(Hindrance::Twin);
         };
         let without_flag = member_without_flag(&own.running.cluster, own.id, joiners);
         let why = match (&sight.other_token_at, without_flag) {

@@ -22,5 +22,6 @@ pub mod moves;
 pub mod newcomer;
 pub(crate) mod process;
 pub mod replacement;
+mod rollback;
 pub mod search;
 pub mod sight;

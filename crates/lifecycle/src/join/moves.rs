@@ -138,6 +138,8 @@ impl<'a> Sight<'a> {
             .agreed
             .get(&id)
             .or(mover.map(|it| &it.urls));
+        // Such a process stores nothing about its original, so it has only the rights of a copy.
+        let urls = urls.or_else(|| self.damaged_mover(id).filter(|_| is_dead));
         urls.filter(|urls| is_misplaced(facts.cluster, id, urls))
     }
 

@@ -60,6 +60,12 @@ impl<'a> Process<'a> {
             .is_some_and(|it| it.standing.is_none())
     }
 
+    pub(super) fn leads(&self) -> bool {
+        self.running
+            .role()
+            .is_some_and(|it| it.leader == Some(self.id))
+    }
+
     pub(super) fn proposed(&self) -> Option<&Places> {
         Some(&self.running.joiner.as_ref()?.proposed).filter(|it| !it.is_empty())
     }
@@ -86,7 +92,9 @@ impl<'a> Process<'a> {
             let addresses = &other.standing.addresses;
             let has_moved = other.is_misplaced() || addresses.len() > 1;
             addresses.iter().any(|it| same_urls(it, place))
-                || other.standing.expects(other.id, place)
+                || other.standing.listing.places.get(&other.id).is_some_and(|it| same_urls(it, place))
+                // Ferrite 0.3.0 does not remember the address of an agreed move.
+                || (other.is_older() && other.standing.place(other.id) == self.standing.listing.places.get(&other.id))
                 || (has_moved && *place == displaced_urls(other.id))
                 || injected_bug!("any-address-is-accepted")
         })

@@ -4,9 +4,9 @@
 //! stays out. It returns only to a cluster that serves without it. Only answers at listed addresses count for this.
 
 use ferrite_injected_bugs::injected_bug;
-use ferrite_membership::{Cluster, ClusterId};
+use ferrite_membership::{Cluster, ClusterId, cluster_id};
 
-use crate::answer::{Answer, Answers};
+use crate::answer::{Answer, Answers, Running};
 
 /// Returns the URL of a member whose cluster was recovered from the one with this ID.
 pub fn recovered_at(cluster_id: ClusterId, answers: &Answers) -> Option<&String> {
@@ -14,6 +14,27 @@ pub fn recovered_at(cluster_id: ClusterId, answers: &Answers) -> Option<&String>
         .iter()
         .find(|(_, it)| it.is_recovered_from(cluster_id))
         .map(|(url, _)| url)
+}
+
+/// Whether an answer at one of the `listed` URLs announces a recovery. An empty machine there may have joined a rehearsal, so the
+/// survivor must not run at another address.
+pub(crate) fn announces(answer: &Answer, replaced: ClusterId, listed: &[String]) -> bool {
+    answer.running().is_some_and(|Running { cluster, .. }| {
+        // The ID of a recovered cluster follows from that of its first member.
+        let survivor = cluster
+            .members
+            .values()
+            .find(|it| cluster_id(&[it.id]) == cluster.id);
+        let is_listed = |urls: &[String]| urls.iter().any(|url| listed.contains(url));
+        answer.is_recovered_from(replaced)
+            && survivor.is_none_or(|it| {
+                answer
+                    .running()
+                    .and_then(Running::role)
+                    .is_some_and(|role| role.id == it.id)
+                    || is_listed(&it.peer_urls)
+            })
+    })
 }
 
 /// Whether a member of the cluster with this ID states that it has a leader. Such a cluster was not lost.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ferrite_membership::ClusterId;
 
+use super::replacement::announces;
 use crate::answer::{Answer, Answers, Joiner, Starting};
 use crate::succession::{real_urls, same_urls};
 
@@ -175,7 +176,7 @@ impl Search {
             listed
                 .iter()
                 .filter_map(|url| self.answers.get(url))
-                .any(|it| it.is_recovered_from(*id))
+                .any(|it| announces(it, *id, listed))
         })
     }
 

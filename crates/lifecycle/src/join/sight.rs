@@ -54,6 +54,8 @@ pub(crate) struct Sight<'a> {
     pub(crate) has_leader: bool,
     /// Without those that the token keeps apart from this one.
     pub(crate) others: Vec<Process<'a>>,
+    /// The rest, which is only reported.
+    pub(super) foreign: Vec<Process<'a>>,
     /// A URL of the cluster that this member cannot move into because of its token.
     pub(super) other_token_at: Option<String>,
     answers: &'a Answers,
@@ -62,25 +64,22 @@ pub(crate) struct Sight<'a> {
 impl<'a> Sight<'a> {
     /// The answers must be those of the member's own cluster and history.
     pub(crate) fn new(own: Process<'a>, has_leader: bool, answers: &'a Answers) -> Sight<'a> {
-        let mut others = processes(answers);
+        let all = processes(answers);
         let token = |it: &Process<'_>| it.running.role()?.token;
-        let listed = others.iter().chain([&own]).filter(|it| own.lists(it));
-        let tokens: Vec<u64> = listed.filter_map(|it| it.running.voter_token()).collect();
-        let is_foreign = |it: &Process<'_>| {
-            it.joins() && it.is_misplaced() && is_other_token(token(it), tokens.clone())
-        };
-        let other_token_at = others
-            .iter()
-            .find(|it| is_foreign(&own) && own.lists(it))
-            .map(Process::url);
-        match other_token_at {
-            Some(_) => others.retain(|it| token(it) == token(&own)),
-            None => others.retain(|it| !is_foreign(it)),
-        }
+        let listed = || all.iter().filter(|it| own.lists(it));
+        let mut tokens: Vec<u64> = listed().filter_map(|it| it.running.voter_token()).collect();
+        let is_barred = own.is_misplaced() && is_other_token(token(&own), tokens.clone());
+        let other_token_at = listed().next().filter(|_| is_barred).map(Process::url);
+        tokens.extend(token(&own));
+        let (foreign, others) = all.into_iter().partition(|it| match is_barred {
+            true => token(it) != token(&own),
+            false => it.joins() && !own.lists(it) && is_other_token(token(it), tokens.clone()),
+        });
         Sight {
             own,
             has_leader,
             others,
+            foreign,
             other_token_at,
             answers,
         }
@@ -108,8 +107,26 @@ impl<'a> Sight<'a> {
             })
     }
 
+    /// The URLs of a mover that cannot run until it is listed, because only then does it get a database for its damaged one.
+    pub(super) fn damaged_mover(&self, id: MemberId) -> Option<&'a Vec<String>> {
+        let own = &self.own.standing;
+        let mut starting = joiners(self.answers)
+            .filter(|(url, _)| matches!(self.answers.get(*url), Some(Answer::Starting(_))));
+        let (_, mover) = starting.find(|(_, it)| {
+            let belongs = |its: &Standing| {
+                its.agreed.is_empty()
+                    && its.place(id) == own.place(id)
+                    && its.moves.iter().all(|it| own.moves.contains(it))
+            };
+            it.identity.is_some_and(|it| it.member_id == id)
+                && it.standing.as_ref().is_some_and(belongs)
+                && !is_other_token(it.token, self.own.running.voter_token())
+        })?;
+        (!self.is_occupied(id)).then_some(&mover.peer_urls)
+    }
+
     /// Whether the cluster that this member lists has a leader, or enough voters to elect one.
-    pub(super) fn has_own_cluster(&self) -> bool {
+    pub(crate) fn has_own_cluster(&self) -> bool {
         let has_left = |id| {
             self.others
                 .iter()
@@ -198,7 +215,10 @@ impl<'a> Sight<'a> {
     /// Two logs of one history can only part at a move of all voters. Their terms and indexes do not show it, because both count on.
     fn is_continued_by(&self, other: &Process<'_>) -> bool {
         let (own, its) = (&self.own.standing, &other.standing);
-        other.accepts(&self.own)
+        // A mover may have missed a `member update`. It belongs to no cluster that it could be taken from.
+        let was_updated =
+            self.own.is_misplaced() && its.place(self.own.id).is_some() && its.moves == own.moves;
+        (other.accepts(&self.own) || was_updated)
             && its.listing.continues(&own.listing)
             && (own.moves.iter().all(|it| its.moves.contains(it))
                 || injected_bug!("moves-are-not-compared"))
@@ -233,27 +253,6 @@ impl<'a> Sight<'a> {
             .copied()
             .filter(|id| !self.own.standing.listing.knows(*id))
             .collect()
-    }
-
-    /// A process which shows that the disk of this sole voter is from before its cluster grew.
-    pub(crate) fn outgrown_by(&self) -> Option<&Process<'a>> {
-        let (own, role) = (&self.own.standing.listing, self.own.running.role()?);
-        self.others.iter().find(|it| {
-            let its = &it.standing.listing;
-            // A learner may apply its promotion before the leader does.
-            let may_be_ahead = its.index <= role.log_end.1
-                && its.voters.iter().all(|id| own.knows(*id))
-                && it.running.role().is_none_or(|it| it.term == role.term);
-            own.voters.iter().eq([&self.own.id])
-                && its.voters.len() > 1
-                && it
-                    .standing
-                    .places()
-                    .any(|(_, urls)| same_urls(urls, &self.own.urls))
-                && its.continues(own)
-                && !may_be_ahead
-                && !injected_bug!("rolled-back-voter-serves")
-        })
     }
 
     /// The processes that have a leader, and with which this member exchanges no messages.

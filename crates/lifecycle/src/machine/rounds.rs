@@ -13,7 +13,7 @@ use super::tasks::of_own_history;
 use crate::answer::{Answer, Answers};
 use crate::join::admission::newcomer;
 use crate::join::hindrance::Hindrance;
-use crate::join::replacement::{Replacement, has_leader, recovered_at};
+use crate::join::replacement::{Replacement, announces, has_leader, recovered_at};
 use crate::join::search::{Found, Greeting, Scope};
 use crate::join::sight::{Sight, is_removed};
 use crate::observation::Observation;
@@ -181,11 +181,6 @@ impl Machine {
             self.trust(url, &self.sight(seen, &own, &answers), &found.answers);
         }
         self.note_recovery(seen, &found.answers);
-        let before = (self.run.proposed.clone(), self.record.standing.clone());
-        self.follow_answers(seen, &own, &answers);
-        if (&before.0, &before.1) != (&self.run.proposed, &self.record.standing) {
-            self.backoff.reset();
-        }
         let sight = self.sight(seen, &own, &answers);
         if let Some(other) = sight
             .outgrown_by()
@@ -193,6 +188,12 @@ impl Machine {
         {
             self.record.outgrown_at = Some(other.url());
         }
+        let before = (self.run.proposed.clone(), self.record.standing.clone());
+        self.follow_answers(seen, &own, &answers);
+        if (&before.0, &before.1) != (&self.run.proposed, &self.record.standing) {
+            self.backoff.reset();
+        }
+        let sight = self.sight(seen, &own, &answers);
         let is_shared = |url: &String| {
             sight
                 .others
@@ -232,12 +233,19 @@ impl Machine {
     /// Only a listed address can announce a recovery, or refute one.
     fn note_recovery(&mut self, seen: &Observation, all: &Answers) {
         let (record, mut listed) = (&self.record, all.clone());
+        let urls: Vec<String> = record
+            .standing
+            .places()
+            .flat_map(|(_, urls)| urls.clone())
+            .collect();
         listed.retain(|url, answer| {
-            let is_listed = record.standing.places().any(|(_, urls)| urls.contains(url));
-            let is_ignored = answer
-                .cluster_id()
-                .is_some_and(|id| id != record.cluster_id && record.ignored.contains(&id));
-            (is_listed || injected_bug!("bystander-announces-recovery")) && !is_ignored
+            let counts = |id| {
+                id == record.cluster_id
+                    || (announces(answer, record.cluster_id, &urls)
+                        && !record.ignored.contains(&id))
+            };
+            (urls.contains(url) || injected_bug!("bystander-announces-recovery"))
+                && answer.cluster_id().is_some_and(counts)
         });
         let url = record
             .replaced_at
@@ -263,9 +271,11 @@ impl Machine {
     fn trust(&mut self, url: String, sight: &Sight<'_>, all: &Answers) {
         let record = &mut self.record;
         let is_outgrown = record.outgrown_at.is_some();
-        let mut others = sight
-            .rivals()
-            .chain(sight.others.iter().filter(|_| is_outgrown));
+        // A voter that its own cluster may need does not give its data up.
+        let is_free = sight.own.standing.listing.voters.iter().eq([&sight.own.id])
+            || !sight.has_own_cluster();
+        let mut others =
+            (sight.rivals().filter(|_| is_free)).chain(sight.others.iter().filter(|_| is_outgrown));
         if sight.own.urls.contains(&url) {
             let recovered = all
                 .values()

@@ -20,6 +20,9 @@ impl Machine {
     pub(super) fn note_listing(&mut self, listing: Listing) {
         if !listing.has_same_members(&self.record.standing.listing) {
             self.record.standing.listing = listing;
+            // Both were decided for the old membership.
+            self.record.outgrown_at = None;
+            self.record.ignored.remove(&self.record.cluster_id);
         }
     }
 
@@ -28,9 +31,6 @@ impl Machine {
         self.record.owner = Some(seen.identity);
         self.note_listing(self.listing(seen.id(), &seen.cluster, seen.applied.1));
         let (standing, own_urls) = (&mut self.record.standing, &self.settings.peer_urls);
-        if standing.listing.voters.len() > 1 {
-            self.record.outgrown_at = None;
-        }
         let has_arrived = standing
             .agreed
             .iter()
@@ -65,7 +65,10 @@ impl Machine {
     /// Takes what the processes of the own cluster and history have answered.
     pub(super) fn follow_answers(&mut self, seen: &Observation, own: &Running, answers: &Answers) {
         let sight = self.sight(seen, own, answers);
-        if let Some(its) = sight.informant().map(|it| &it.standing) {
+        let informant = sight
+            .informant()
+            .filter(|_| self.record.outgrown_at.is_none());
+        if let Some(its) = informant.map(|it| &it.standing) {
             if its.listing.index > sight.own.standing.listing.index {
                 self.note_listing(its.listing.clone());
             }

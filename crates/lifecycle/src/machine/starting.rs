@@ -55,8 +55,6 @@ pub struct Beginning<'a> {
     pub identity: Identity,
     /// Its applied membership, and the index of that.
     pub applied: (&'a Cluster, LogIndex),
-    /// The cluster that it has bootstrapped or joined in this start.
-    pub entered: Option<&'a Cluster>,
     /// This start or an earlier one has executed `--force-new-cluster`.
     pub is_forced: bool,
     /// What its data directory records.
@@ -97,6 +95,7 @@ impl Machine {
 
     /// An attempt has found a log, and has not read it. A volume may have been mounted since the last one.
     pub fn found_log(&mut self, identity: Option<Identity>) {
+        self.start.entered = None;
         match &self.start.statement {
             None if !self.joins() => {}
             // The last attempt has found that this log is lost. Until this one decides, that statement holds.
@@ -152,6 +151,12 @@ impl Machine {
     pub fn planned(&mut self, plan: Option<Plan>) {
         self.require(Phase::Starting);
         self.start.plan = plan;
+    }
+
+    /// The member creates its log for this cluster, which it bootstraps or joins.
+    pub fn entering(&mut self, cluster: &Cluster) {
+        self.require(Phase::Starting);
+        self.start.entered = Some(cluster.clone());
     }
 
     /// An operator orders a member that serves no clients to bootstrap.
@@ -293,12 +298,12 @@ impl Machine {
         let Beginning {
             identity,
             applied: (cluster, index),
-            entered,
             is_forced,
             mut record,
             now,
         } = beginning;
         (self.phase, self.start.plan, self.stored) = (Phase::Running, None, record.clone());
+        let entered = self.start.entered.take();
         self.run.is_restart = entered.is_none();
         Arc::make_mut(&mut self.gate).is_forced = is_forced;
         if !self.joins() {
@@ -309,7 +314,7 @@ impl Machine {
         }
         if let Some(entered) = entered {
             // The log has an entry for each member.
-            record.standing.listing = Listing::of(entered, LogIndex(entered.members.len() as u64));
+            record.standing.listing = Listing::of(&entered, LogIndex(entered.members.len() as u64));
         }
         self.record = Record {
             owner: Some(identity),

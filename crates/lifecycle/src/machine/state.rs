@@ -34,6 +34,8 @@ pub(super) struct StartState {
     pub(super) statement: Option<Starting>,
     /// The new cluster that it proposes, or is promised to.
     pub(super) plan: Option<Plan>,
+    /// The cluster for which this attempt creates a log.
+    pub(super) entered: Option<Cluster>,
     /// The end of an operator's order to bootstrap.
     pub(super) ordered_until: Option<Duration>,
     /// The URL of a member with data, because of which that order is refused.
@@ -237,7 +239,9 @@ impl Machine {
             orders: self.stored.orders.clone(),
             token: settings.token,
             run: settings.run,
-            standing: None,
+            standing: identity
+                .filter(|it| self.record.belongs_to(*it))
+                .map(|_| self.record.standing.clone()),
             proposed: self.run.proposed.clone(),
         }))
     }

@@ -276,7 +276,7 @@ fn peer_config(
 ) -> ferrite_peer::Config {
     ferrite_peer::Config {
         member_id: *member_id,
-        cluster_id: cluster_id.0,
+        cluster_id,
         local_peer_urls: config.peer_urls.clone(),
         server_version: config::ETCD_VERSION.into(),
         min_cluster_version: config::MIN_CLUSTER_VERSION.into(),

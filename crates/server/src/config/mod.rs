@@ -283,21 +283,15 @@ impl Addresses {
         }
         let mut peer_urls = values.urls("initial-advertise-peer-urls");
         // With `--join`, all machines have the same flags. So a member advertises where it listens.
-        for (flag, advertised, listened) in [
-            (
-                "advertise-client-urls",
-                &mut client_urls,
-                "listen-client-urls",
-            ),
-            (
-                "initial-advertise-peer-urls",
-                &mut peer_urls,
-                "listen-peer-urls",
-            ),
-        ] {
-            if join::is_on(values) && !values.is_set(flag) {
-                *advertised = Vec::from_iter(own_address::first_reachable(values, listened));
-            }
+        if join::is_on(values) && !values.is_set("advertise-client-urls") {
+            client_urls =
+                Vec::from_iter(own_address::first_reachable(values, "listen-client-urls"));
+        }
+        if join::is_on(values) && !values.is_set("initial-advertise-peer-urls") {
+            let last = own_address::last_advertised(&data_dir(values), &listen_peer);
+            peer_urls = Vec::from_iter(
+                last.or_else(|| own_address::first_reachable(values, "listen-peer-urls")),
+            );
         }
         if client_urls.is_empty() && !listen_client.is_empty() && !values.is_witness {
             return Err(UNSET_ADVERTISE_CLIENT_URLS.into());

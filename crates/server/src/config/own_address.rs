@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
-use ferrite_datadir::orders_file::last_urls;
-use ferrite_net::{HostsFile, join_host_port};
+use ferrite_datadir::orders_file::read_standing;
+use ferrite_net::{HostsFile, join_host_port, srv};
 use ferrite_peer::PeerUrl;
 use tokio::task::JoinSet;
 
@@ -31,11 +31,29 @@ pub(super) fn first_reachable(values: &Values, flag: &str) -> Option<Url> {
     written.min_by_key(is_local)
 }
 
-/// Returns the address that stands for `0.0.0.0`. That of the default route is only a guess, so it comes last:
+/// Whether Ferrite 0.3.0 has last run in a member directory. It records no address.
+fn is_older(member_dir: &Path) -> bool {
+    member_dir.join("history").exists() && read_standing(member_dir).is_none()
+}
+
+/// Returns the one of these sorted URLs that the data directory has last advertised. Another choice would move the member.
+pub(super) fn last_advertised(data_dir: &Path, listened: &[Url]) -> Option<Url> {
+    let member_dir = data_dir.join("member");
+    if is_older(&member_dir) {
+        return listened.first().cloned();
+    }
+    let last = read_standing(&member_dir)?.addresses.pop()?;
+    listened
+        .iter()
+        .find(|it| last.contains(&it.to_string()))
+        .cloned()
+}
+
+/// Returns the address that stands for `0.0.0.0`. That of the default route is only a guess, so it comes after these:
 ///
-/// 1. the address with which the data directory has last run, if the machine still has it;
-/// 2. an address of the machine that `--join` names;
-/// 3. the address from which the machine reaches those of `--join`.
+/// 1. the address in the member's own peer URL;
+/// 2. the address at which other members have known the data directory;
+/// 3. the address of the machine in the network to which `--join` leads.
 pub(super) fn choose(
     values: &Values,
     data_dir: &Path,
@@ -43,26 +61,57 @@ pub(super) fn choose(
     default: std::io::Result<IpAddr>,
 ) -> std::io::Result<IpAddr> {
     let member_dir = data_dir.join("member");
-    let recorded = last_urls(&member_dir);
-    let host = |url: &String| PeerUrl::parse(url).ok()?.host().parse::<IpAddr>().ok();
-    // Ferrite 0.3.0 records no address, and has advertised that of the default route.
-    if recorded.is_none() && member_dir.join("history").exists() && default.is_ok() {
-        return default;
-    }
-    if let Some(ip) = recorded
+    let shared = read_standing(&member_dir).filter(|it| it.listing.places.len() > 1);
+    let recorded = shared
+        .and_then(|mut it| it.addresses.pop())
+        .unwrap_or_default();
+    let host = |url: String| PeerUrl::parse(&url).ok()?.host().parse::<IpAddr>().ok();
+    let mut known = own_urls
         .iter()
-        .flatten()
-        .filter_map(host)
-        .find(|ip| source_for(*ip) == Some(*ip))
-    {
+        .map(Url::to_string)
+        .chain(recorded)
+        .filter_map(host);
+    if let Some(ip) = known.find(|ip| source_for(*ip) == Some(*ip)) {
         return Ok(ip);
+    }
+    if is_older(&member_dir) && default.is_ok() {
+        return default;
     }
     let routes = seed_addresses(values, own_urls)
         .into_iter()
-        .filter_map(|to| Some((source_for(to)?, to)));
+        .filter_map(|to| Some((address_beside(to)?, to)));
     let best =
         routes.max_by_key(|(from, to)| (from == to, default.as_ref().ok() == Some(from), *from));
     best.map_or(default, |(from, _)| Ok(from))
+}
+
+/// The address of this machine in the network of another one. An address of its own may float between machines, so the route
+/// to a neighbour decides.
+fn address_beside(to: IpAddr) -> Option<IpAddr> {
+    match (source_for(to)?, to) {
+        (from, IpAddr::V4(own)) if from == to => {
+            let mut neighbours = [1, 2]
+                .into_iter()
+                .map(|bit| Ipv4Addr::from_bits(own.to_bits() ^ bit));
+            neighbours
+                .find_map(|it| source_for(it.into()))
+                .or(Some(from))
+        }
+        (from, _) => Some(from),
+    }
+}
+
+/// The addresses of the first host in the SRV records of a name.
+async fn resolve_service(url: PeerUrl) -> std::io::Result<Vec<SocketAddr>> {
+    let records = srv::lookup(
+        &srv::service_name("etcd-server", "", url.is_tls()),
+        url.host(),
+    )
+    .await;
+    match records.unwrap_or_default().first() {
+        Some(it) => ferrite_net::resolve(&join_host_port(&it.target, it.port)).await,
+        None => Ok(Vec::new()),
+    }
 }
 
 /// The IPv4 address from which this machine reaches another one, unless that is a loopback address. Nothing is sent.
@@ -86,6 +135,12 @@ fn seed_addresses(values: &Values, own_urls: &[Url]) -> Vec<IpAddr> {
         for seed in join::seeds(values, own_urls).unwrap_or_default() {
             if let Ok(url) = PeerUrl::parse(&seed.url) {
                 found.extend(hosts.addresses(url.host(), url.port()));
+                if seed.may_have_srv && url.host().parse::<IpAddr>().is_err() {
+                    lookups.spawn(tokio::time::timeout(
+                        LOOKUP_TIMEOUT,
+                        resolve_service(url.clone()),
+                    ));
+                }
                 let name = join_host_port(url.host(), url.port());
                 lookups.spawn(async move {
                     tokio::time::timeout(LOOKUP_TIMEOUT, ferrite_net::resolve(&name)).await

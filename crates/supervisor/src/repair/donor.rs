@@ -44,7 +44,7 @@ impl Running {
     pub fn offer(&self) -> SnapshotOffer {
         let offer = self.own_offer();
         SnapshotOffer {
-            cluster_id: self.cluster.id.0,
+            cluster_id: self.cluster.id,
             damaged: offer.check(LogIndex::ZERO).is_err(),
             bytes: offer.bytes,
             alarmed: offer.is_alarmed,
@@ -63,7 +63,7 @@ impl Running {
     /// # Errors
     /// The request is that of another cluster.
     pub fn revisions(&self, request: &RevisionsRequest) -> Result<Vec<Bytes>, Refusal> {
-        self.check_cluster(ClusterId(request.cluster_id))?;
+        self.check_cluster(request.cluster_id)?;
         let (mut pairs, mut bytes) = (Vec::new(), 0);
         for (main, sub) in &request.revisions {
             let read = self
@@ -85,7 +85,7 @@ impl Running {
     /// # Errors
     /// This member must not be the source.
     pub fn admit(&self, request: SnapshotRequest) -> Result<Message, Refusal> {
-        self.check_cluster(ClusterId(request.cluster_id))?;
+        self.check_cluster(request.cluster_id)?;
         self.own_offer().check(request.index)?;
         let metadata = Some(SnapshotMetadata {
             index: request.index,

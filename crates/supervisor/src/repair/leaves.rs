@@ -188,7 +188,7 @@ impl Survey {
             let asked = &rest[..rest.len().min(REQUEST_REVISIONS_MAX)];
             let longest = asked.iter().map(|lost| lost.version.length as usize).max();
             let request = RevisionsRequest {
-                cluster_id: member.cluster.id.0,
+                cluster_id: member.cluster.id,
                 member_id: member.id,
                 revisions: asked
                     .iter()

@@ -160,7 +160,7 @@ impl Repairer {
         let retained_after = member.status.lock().retained_after;
         let fetched = retained_after.filter(|_| is_needed).map(|index| {
             let request = SnapshotRequest {
-                cluster_id: member.cluster.id.0,
+                cluster_id: member.cluster.id,
                 member_id: member.id,
                 index,
             };

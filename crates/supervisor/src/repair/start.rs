@@ -5,7 +5,7 @@
 use ferrite_datadir::disk::Disk;
 use ferrite_datadir::log_position::term_of;
 use ferrite_lifecycle::{Topic, Wait, repair as rules};
-use ferrite_membership::Cluster;
+use ferrite_membership::{Cluster, ClusterId};
 use ferrite_node::pacing::constants::ZEROING_PAUSE;
 use ferrite_node::recovery::error::io;
 use ferrite_node::recovery::recover::{membership_from_log, with_wal_repair};
@@ -84,7 +84,7 @@ fn read_log(
 ) -> Result<(SnapshotRequest, Cluster), StartError> {
     let log = Wal::read_on(&**disk.fs(), &config.wal_dir(), record)?;
     let request = SnapshotRequest {
-        cluster_id: log.metadata.cluster_id,
+        cluster_id: ClusterId(log.metadata.cluster_id),
         member_id: log.metadata.node_id,
         index: record.index,
     };

@@ -54,7 +54,7 @@ fn transport() -> Transport {
     });
     let config = ferrite_peer::Config {
         member_id: MemberId(1),
-        cluster_id: 2,
+        cluster_id: Default::default(),
         local_peer_urls: Vec::new(),
         server_version: "3.7.5".into(),
         min_cluster_version: "3.0.0".into(),

@@ -55,7 +55,6 @@ pub fn start(seen: &Observation, urls: &[String], token: Option<u64>, record: Re
     machine.started(Beginning {
         identity: seen.identity,
         applied: (&seen.cluster, seen.applied.1),
-        entered: None,
         is_forced: false,
         record: Record {
             cluster_id: seen.cluster.id,

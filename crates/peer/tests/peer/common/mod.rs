@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use ferrite_fixtures as fixtures;
+use ferrite_membership::ClusterId;
 use ferrite_peer::{
     Config, Fallback, Handler, ReceiveError, SnapshotSource, Transport, full_body, serve,
 };
@@ -176,7 +177,7 @@ impl Member {
         let node = Arc::new(Node::default());
         let config = Config {
             member_id: id,
-            cluster_id: options.cluster_id,
+            cluster_id: ClusterId(options.cluster_id),
             local_peer_urls: vec![format!("http://{addr}")],
             server_version: options.version,
             min_cluster_version: options.min_version,

@@ -9,7 +9,7 @@ use ferrite_testkit::{
 
 use super::by_join::{
     etcdctl, leave, machines, members_until, new_url, order, says, start, start_at,
-    steady_machines, three_voters, vote,
+    steady_machines, three_voters, vote, wipe,
 };
 use super::by_join_after_recovery::recover;
 use crate::beside_others;
@@ -87,6 +87,7 @@ async fn production_ignores_a_drill_that_has_applied_more_and_has_removed_a_memb
     start(&cluster, &[1, 2], &[]);
     put_until_accepted(&cluster.client(0), "production").await;
     says(&cluster, 1, "a second cluster with the ID of this one").await;
+    assert_ne!(trust(&cluster, 1, 4, "1s").code(), Some(0));
     serve(&cluster, &[0, 1, 2], "production", "drill").await;
     serve(&cluster, &[4, 5], "drill", "production").await;
     start(&cluster, &[6], &[]);
@@ -191,8 +192,17 @@ async fn only_a_rehearsal_at_a_listed_address_stops_members_and_a_command_ends_t
 
 #[tokio::test]
 async fn a_disk_from_before_the_cluster_grew_serves_no_write() {
+    roll_back_first_voter(false).await;
+}
+
+#[tokio::test]
+async fn a_disk_from_before_the_cluster_grew_serves_no_write_after_its_replacement() {
+    roll_back_first_voter(true).await;
+}
+
+async fn roll_back_first_voter(is_replaced: bool) {
     let _shared = beside_others().await;
-    let cluster = machines(3).build();
+    let cluster = machines(4).build();
     let (first, old) = (cluster.member(0), cluster.scratch().join("old"));
     // Its flag leads to no other member, so it learns of them only by their calls.
     first.start_as_with(
@@ -214,6 +224,12 @@ async fn a_disk_from_before_the_cluster_grew_serves_no_write() {
     put_until_accepted(&cluster.client(1), "later").await;
     std::fs::remove_dir_all(first.data_dir()).expect("a directory");
     copy(&old, first.data_dir());
+    if is_replaced {
+        start(&cluster, &[3], &[]);
+        vote(&cluster, &[1, 2, 3]).await;
+        cluster.member(3).ready(WAIT_TIMEOUT).await;
+        leave(&cluster, 3).await;
+    }
     first.start();
     says(&cluster, 0, "from before the cluster grew").await;
     assert_ne!(
@@ -328,4 +344,69 @@ async fn members_move_at_each_step_of_an_upgrade_from_0_3() {
         }
     }
     serve(&cluster, &[0, 1, 2], "key0", "key4").await;
+}
+
+#[tokio::test]
+async fn an_empty_machine_that_has_joined_a_rehearsal_announces_no_recovery() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(6)).await;
+    copy_voters(&cluster);
+    recover(&cluster, 3);
+    wipe(&cluster, 2);
+    start(&cluster, &[3, 2], &[]);
+    put_until_accepted(&cluster.client(3), "rehearsal").await;
+    says(&cluster, 2, "ready to serve").await;
+    start(&cluster, &[0], &[]);
+    says(&cluster, 0, "or was rehearsed there").await;
+    start(&cluster, &[1], &[]);
+    serve(&cluster, &[0, 1], "other", "rehearsal").await;
+}
+
+#[tokio::test]
+async fn a_learner_does_not_follow_a_drill_with_another_token() {
+    let _shared = beside_others().await;
+    let cluster = machines(3).build();
+    start(&cluster, &[0], &["--auto-init", "--cluster-size=1"]);
+    order(&cluster, 0, "cluster resize 3").await;
+    start(&cluster, &[1], &[]);
+    says(&cluster, 1, "ready to serve").await;
+    kill(&cluster, &[0]);
+    copy(cluster.member(0).data_dir(), cluster.member(2).data_dir());
+    start(&cluster, &[2], &["--initial-cluster-token=drill"]);
+    put_until_accepted(&cluster.client(2), "drill").await;
+    says(&cluster, 1, "a second cluster with the ID of this one").await;
+    let read = etcdctl(&cluster, 1, "get --consistency=s drill").await;
+    assert_eq!((read.code(), &*read.stdout), (Some(0), ""));
+}
+
+#[tokio::test]
+async fn two_disks_from_when_there_were_three_voters_stop_when_the_others_return() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(steady_machines(5)).await;
+    let old = |at: usize| cluster.scratch().join(format!("old{at}"));
+    for at in 0..2 {
+        cluster.member(at).pause();
+        copy(cluster.member(at).data_dir(), &old(at));
+        cluster.member(at).resume();
+    }
+    order(&cluster, 0, "cluster resize 5").await;
+    start(&cluster, &[3, 4], &[]);
+    vote(&cluster, &[2, 0, 1, 3, 4]).await;
+    put_until_accepted(&cluster.client(2), "later").await;
+    cluster.wait_healthy().await;
+    kill(&cluster, &[0, 1, 2, 3, 4]);
+    for at in 0..2 {
+        wipe(&cluster, at);
+        copy(&old(at), cluster.member(at).data_dir());
+    }
+    start(&cluster, &[0, 1], &[]);
+    put_until_accepted(&cluster.client(0), "alone").await;
+    // Their term must not be below that of the others.
+    for at in [0, 1, 0, 1, 0] {
+        cluster.move_leader(at).await;
+    }
+    start(&cluster, &[2, 3, 4], &[]);
+    says(&cluster, 0, "from before the cluster grew").await;
+    let outcome = etcdctl(&cluster, 0, "--command-timeout=1s put alone v").await;
+    assert_ne!(outcome.code(), Some(0));
 }

@@ -364,16 +364,23 @@ async fn join_prefers_known_addresses_to_guessed_ones_while_the_name_server_is_s
     let machine = Machine::new(hosts, "nameserver 10.39.0.2\n").await;
     machine.shell("ip address add 10.0.2.15/24 dev far; ip route add default via 10.0.2.2; ip address add 192.168.0.5/32 dev lo");
     let flags = format!(
-        "{} --join=etcd.test: --cluster-size=2 --auto-init --listen-peer-urls=http://10.39.0.1:2380
+        "{} --join=etcd.test:,etcd.test:3380 --cluster-size=2 --auto-init --listen-peer-urls=http://10.39.0.1:2380
         --listen-client-urls=http://192.168.0.5:2379,http://127.0.0.1:2379",
         machine.identity("m2")
     );
     let _first = machine.etcd("m2", &flags, &[], "empty members").await;
     let flags = format!(
-        "{} --join=etcd.test --cluster-size=2 --listen-peer-urls=http://192.168.0.5:2380 --listen-client-urls=http://0.0.0.0:3379",
+        "{} --join=10.39.0.100:2380,etcd.test:2380 --cluster-size=2 --listen-peer-urls=http://0.0.0.0:3380 --listen-client-urls=http://0.0.0.0:3379",
         machine.identity("m3")
     );
+    // This address floats between machines.
+    machine.shell("ip address add 10.39.0.100/32 dev near");
     let _second = machine.etcd("m3", &flags, &[], READY).await;
+    let flags = format!(
+        "{} --join=etcd.test --listen-peer-urls=http://192.168.0.5:2380 --listen-client-urls=http://127.0.0.1:4379",
+        machine.identity("m4")
+    );
+    let _spare = machine.etcd("m4", &flags, &[], "admits 2 voters").await;
     machine.etcdctl("put k v");
     let members = machine.etcdctl("member list");
     for url in ["http://192.168.0.5:2379", "http://10.39.0.1:3379"] {
