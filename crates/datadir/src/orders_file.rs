@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use ferrite_lifecycle::record::{Record, Standing};
+use ferrite_lifecycle::record::Record;
 use ferrite_membership::ClusterId;
 
 use crate::disk::Disk;
@@ -44,10 +44,9 @@ pub fn write(disk: &Disk, data_dir: &DataDir, record: &Record) -> io::Result<()>
     )
 }
 
-/// Returns where a member directory has run and expects the members, if it records that.
-pub fn read_standing(member_dir: &Path) -> Option<Standing> {
-    let record: Record = record_file::read(&Disk::real(), &member_dir.join(ORDERS_FILE)).ok()??;
-    record.owner.map(|_| record.standing)
+/// Returns the record of a member directory on the real disk, whatever its cluster is, if it is readable.
+pub fn peek(member_dir: &Path) -> Option<Record> {
+    record_file::read(&Disk::real(), &member_dir.join(ORDERS_FILE)).ok()?
 }
 
 /// Writes the file of a member whose cluster replaces the old one.

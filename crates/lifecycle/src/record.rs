@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ferrite_membership::{Cluster, ClusterId};
-use ferrite_proto::{LogIndex, MemberId};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::directory::Identity;
@@ -107,10 +107,14 @@ pub struct Standing {
     pub listing: Listing,
     /// The addresses in a move of all voters, until the membership has them. They outrank the listing.
     pub agreed: Places,
+    /// The end of the log and the past moves before that agreement.
+    pub before: ((Term, LogIndex), Vec<u64>),
     /// A digest of each move of all voters in its past. Copies of a cluster differ from that cluster by one.
     pub moves: Vec<u64>,
     /// The peer URLs at which it has run since it last was in its place. The current ones come last.
     pub addresses: Vec<Vec<String>>,
+    /// The IDs whose removal it has seen, each with a digest of its last address.
+    pub departed: Vec<(MemberId, u64)>,
     /// A random number for this directory at its current address.
     pub instance: u64,
     /// The instances that it has seen beside their originals. Its own may be among them.

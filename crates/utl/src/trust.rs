@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ferrite_cli::console;
-use ferrite_datadir::orders_file::read_standing;
+use ferrite_datadir::orders_file;
 use ferrite_datadir::trust_file::Order;
 use ferrite_membership::initial::check_url;
 
@@ -26,8 +26,8 @@ pub fn run(data_dir: &Path, url: &str, timeout: Duration) -> Result<(), Failure>
         ErrorKind::WouldBlock => Failure::new(ERROR, "another etcdutl trust waits for this member"),
         _ => Error::io("write in", &member_dir)(error).into(),
     })?;
-    let own_urls = read_standing(&member_dir)
-        .and_then(|mut it| it.addresses.pop())
+    let own_urls = orders_file::peek(&member_dir)
+        .and_then(|mut it| it.standing.addresses.pop())
         .ok_or_else(|| {
             Failure::new(
                 ERROR,

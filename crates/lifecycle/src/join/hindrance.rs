@@ -130,7 +130,7 @@ impl Hindrance {
                 "This member goes on. After a rehearsal, stop the recovered cluster. After a real recovery, stop the members of this one, and start them empty"
             }
             Hindrance::Outgrown(_) => {
-                "Mount the current volume of this member. If that is lost, run etcdutl trust with the data directory of this member and that URL, which gives this data up; see docs/recover/copies.md"
+                "Mount the current volume of this member. If that is lost, run etcdutl trust with the data directory of this member and that URL, which gives this data up. To keep this data instead, name this member's own peer URL; see docs/recover/copies.md"
             }
             Hindrance::Twin(_) => {
                 "This member ignores that cluster. Find out which of the two is the copy, and stop it; see docs/recover/copies.md"

@@ -16,7 +16,7 @@ use super::process::{Process, displaced_urls};
 use super::sight::Sight;
 use crate::record::Places;
 use crate::rejoin::{Change, Facts};
-use crate::succession::{is_misplaced, is_vacated, returning_voter};
+use crate::succession::{is_misplaced, is_vacated, returning_voter, same_urls};
 
 /// A move of all voters that this member is ready for.
 #[derive(Debug)]
@@ -101,6 +101,22 @@ impl<'a> Sight<'a> {
             places: all.iter().map(|it| (it.id, it.urls.clone())).collect(),
             digest: member_id(&instances, "move", None).0,
             is_agreed: voters().all(|it| agrees(it)),
+        })
+    }
+
+    /// Whether a voter runs at the address which the agreed move takes it from, and knows of no such move.
+    pub(crate) fn has_original_of_agreed_mover(&self) -> bool {
+        let own = &self.own.standing;
+        self.others.iter().any(|it| {
+            let is_at_origin = own
+                .listing
+                .places
+                .get(&it.id)
+                .is_some_and(|urls| same_urls(urls, &it.urls));
+            own.listing.voters.contains(&it.id)
+                && is_at_origin
+                && !self.own.lists(it)
+                && it.standing.agreed.is_empty()
         })
     }
 

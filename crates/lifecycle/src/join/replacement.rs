@@ -4,9 +4,9 @@
 //! stays out. It returns only to a cluster that serves without it. Only answers at listed addresses count for this.
 
 use ferrite_injected_bugs::injected_bug;
-use ferrite_membership::{Cluster, ClusterId, cluster_id};
+use ferrite_membership::{Cluster, ClusterId, Member, cluster_id};
 
-use crate::answer::{Answer, Answers, Running};
+use crate::answer::{Answer, Answers};
 
 /// Returns the URL of a member whose cluster was recovered from the one with this ID.
 pub fn recovered_at(cluster_id: ClusterId, answers: &Answers) -> Option<&String> {
@@ -16,24 +16,22 @@ pub fn recovered_at(cluster_id: ClusterId, answers: &Answers) -> Option<&String>
         .map(|(url, _)| url)
 }
 
-/// Whether an answer at one of the `listed` URLs announces a recovery. An empty machine there may have joined a rehearsal, so the
-/// survivor must not run at another address.
+/// Whether an answer at one of the `listed` URLs announces a recovery. An empty machine there may have joined a rehearsal. So the
+/// survivor must run at such a URL, or else all voters of the recovered cluster.
 pub(crate) fn announces(answer: &Answer, replaced: ClusterId, listed: &[String]) -> bool {
-    answer.running().is_some_and(|Running { cluster, .. }| {
+    answer.running().is_some_and(|running| {
+        let cluster = &running.cluster;
+        let is_listed = |it: &Member| {
+            running.role().is_some_and(|role| role.id == it.id)
+                || it.peer_urls.iter().any(|url| listed.contains(url))
+        };
         // The ID of a recovered cluster follows from that of its first member.
         let survivor = cluster
             .members
             .values()
             .find(|it| cluster_id(&[it.id]) == cluster.id);
-        let is_listed = |urls: &[String]| urls.iter().any(|url| listed.contains(url));
         answer.is_recovered_from(replaced)
-            && survivor.is_none_or(|it| {
-                answer
-                    .running()
-                    .and_then(Running::role)
-                    .is_some_and(|role| role.id == it.id)
-                    || is_listed(&it.peer_urls)
-            })
+            && survivor.map_or_else(|| cluster.voters().all(is_listed), is_listed)
     })
 }
 

@@ -2,8 +2,10 @@
 
 use ferrite_injected_bugs::injected_bug;
 
+use super::addresses::address_of;
 use super::process::Process;
 use super::sight::Sight;
+use crate::flags::is_other_token;
 use crate::succession::same_urls;
 
 impl<'a> Sight<'a> {
@@ -11,7 +13,9 @@ impl<'a> Sight<'a> {
     pub(crate) fn outgrown_by(&self) -> Option<&Process<'a>> {
         let own = &self.own.standing.listing;
         let mut newer = self.others.iter().filter(|it| {
-            it.standing.listing.continues(own) && !injected_bug!("rolled-back-voter-serves")
+            it.standing.listing.continues(own)
+                && !is_other_token(self.own.running.voter_token(), it.running.voter_token())
+                && !injected_bug!("rolled-back-voter-serves")
         });
         match own.voters.iter().eq([&self.own.id]) {
             true => newer.find(|it| self.has_more_voters(it) || self.has_replaced_own(it)),
@@ -38,20 +42,13 @@ impl<'a> Sight<'a> {
                 .any(|(_, urls)| same_urls(urls, &self.own.urls))
     }
 
-    /// Whether a leader has removed this sole voter. A cluster that has grown from a copy of it has one more move in its past.
+    /// Whether a process has seen the removal of this sole voter from its own address. A copy is removed from another one.
     fn has_replaced_own(&self, other: &Process<'_>) -> bool {
-        let mut members = self.others.iter().filter(|it| other.lists(it));
-        other.leads()
-            && other.standing.listing.removed.contains(&self.own.id)
-            && members.all(|it| {
-                it.joins()
-                    && !it.is_older()
-                    && it
-                        .standing
-                        .moves
-                        .iter()
-                        .all(|it| self.own.standing.moves.contains(it))
-            })
+        other.id != self.own.id
+            && other
+                .standing
+                .departed
+                .contains(&(self.own.id, address_of(&self.own.urls)))
     }
 
     /// Whether a listed member has applied changes that the leader of this member lacks.

@@ -170,6 +170,8 @@ impl<'a> Sight<'a> {
     pub(super) fn is_copy(&self, process: &Process<'_>) -> bool {
         let has_seen = |it: &Process<'_>| it.standing.copies.contains(&process.standing.instance);
         (has_seen(process) || has_seen(&self.own) || self.peers().any(has_seen))
+            // With another token, it is meant for a cluster of its own.
+            && self.other_token_at.is_none()
             && !injected_bug!("copy-is-forgotten")
     }
 

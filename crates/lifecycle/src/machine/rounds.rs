@@ -56,6 +56,7 @@ impl Machine {
 
     fn tick(&mut self, seen: &Observation, now: Duration) -> Vec<Action> {
         let run = &mut self.run;
+        run.ticked_at = now;
         run.goal = run.next_goal.unwrap_or(seen.committed);
         run.outsiders
             .retain(|_, it| now.saturating_sub(it.asked_at) < OUTSIDER_LIFETIME);
@@ -202,9 +203,15 @@ impl Machine {
         };
         self.contacts
             .note(found, now, self.settings.pause_max(), is_shared);
+        // This search has asked all that had called by then.
+        let heard_until = if self.contacts.has_news() {
+            self.run.ticked_at
+        } else {
+            now
+        };
         self.run
             .listens_until
-            .take_if(|end| seen.has_leader() || (now >= *end && !self.contacts.has_news()));
+            .take_if(|end| seen.has_leader() || heard_until >= *end);
         self.note_orders(seen, &answers);
         self.run.hindrance = self.hindrance(seen, &sight, &found.answers);
         let (run, timeout) = (&mut self.run, self.settings.election_timeout);

@@ -9,6 +9,7 @@ use ferrite_proto::{LogIndex, MemberId};
 use super::state::Machine;
 use crate::answer::{Answers, Running};
 use crate::gate::Gate;
+use crate::join::addresses::address_of;
 use crate::join::process::Process;
 use crate::join::sight::Sight;
 use crate::observation::Observation;
@@ -18,12 +19,22 @@ use crate::succession::is_misplaced;
 impl Machine {
     /// Records a listing. A higher index alone is worth no write.
     pub(super) fn note_listing(&mut self, listing: Listing) {
-        if !listing.has_same_members(&self.record.standing.listing) {
-            self.record.standing.listing = listing;
-            // Both were decided for the old membership.
+        let standing = &mut self.record.standing;
+        if listing.has_same_members(&standing.listing) {
+            return;
+        }
+        let removed = standing
+            .places()
+            .filter(|(id, _)| listing.removed.contains(id));
+        for departed in Vec::from_iter(removed.map(|(id, urls)| (id, address_of(urls)))) {
+            remember(&mut standing.departed, departed);
+        }
+        if listing.voters != standing.listing.voters {
+            // Both were decided for the old voters.
             self.record.outgrown_at = None;
             self.record.ignored.remove(&self.record.cluster_id);
         }
+        standing.listing = listing;
     }
 
     /// Takes what the member's own log has told it.
@@ -79,11 +90,18 @@ impl Machine {
         }
         let sight = self.sight(seen, own, answers);
         self.note_copies(&sight);
+        if seen.log_end == self.record.standing.before.0 && sight.has_original_of_agreed_mover() {
+            return self.withdraw_agreement();
+        }
         let sight = self.sight(seen, own, answers);
         self.run.proposed.clear();
         match sight.proposal().filter(|_| !self.stays_out()) {
             Some(it) if it.is_agreed => {
-                self.record.standing.agreed = it.places;
+                let standing = &mut self.record.standing;
+                if standing.agreed.is_empty() {
+                    standing.before = (seen.log_end, standing.moves.clone());
+                }
+                standing.agreed = it.places;
                 remember(&mut self.record.standing.moves, it.digest);
                 self.run.welcoming.clear();
             }
@@ -111,6 +129,17 @@ impl Machine {
             }
         }
         self.note_flags(&sight);
+    }
+
+    /// Gives up a move of all voters that has written nothing to this log, and so has committed nothing. The member closes its
+    /// connections one round earlier, so that no entry is on its way.
+    fn withdraw_agreement(&mut self) {
+        self.run.proposed.clear();
+        if std::mem::take(&mut self.run.welcoming).is_empty() {
+            let standing = &mut self.record.standing;
+            standing.agreed.clear();
+            standing.moves = std::mem::take(&mut standing.before).1;
+        }
     }
 
     /// A process that sees its own original is a copy. Others must see both twice, because one process can move during a search.

@@ -55,6 +55,8 @@ pub(super) struct RunState {
     pub(super) listens_until: Option<Duration>,
     /// The membership, the connected members and the leader at the last tick.
     pub(super) last: Option<(Arc<Cluster>, BTreeSet<MemberId>, MemberId)>,
+    /// The time of that tick.
+    pub(super) ticked_at: Duration,
     /// The last search has left nothing to learn.
     pub(super) is_complete: bool,
     /// The commit index before the last pause.

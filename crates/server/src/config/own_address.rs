@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
-use ferrite_datadir::orders_file::read_standing;
+use ferrite_datadir::orders_file;
 use ferrite_net::{HostsFile, join_host_port, srv};
 use ferrite_peer::PeerUrl;
 use tokio::task::JoinSet;
@@ -33,7 +33,17 @@ pub(super) fn first_reachable(values: &Values, flag: &str) -> Option<Url> {
 
 /// Whether Ferrite 0.3.0 has last run in a member directory. It records no address.
 fn is_older(member_dir: &Path) -> bool {
-    member_dir.join("history").exists() && read_standing(member_dir).is_none()
+    orders_file::peek(member_dir).is_some_and(|it| it.owner.is_none())
+        && member_dir.join("history").exists()
+}
+
+/// The peer URLs at which other members list the one in this directory.
+fn listed_urls(member_dir: &Path) -> Option<Vec<String>> {
+    let record = orders_file::peek(member_dir)?;
+    let mut places = record.standing.listing.places;
+    places
+        .remove(&record.owner?.member_id)
+        .filter(|_| !places.is_empty())
 }
 
 /// Returns the one of these sorted URLs that the data directory has last advertised. Another choice would move the member.
@@ -42,7 +52,7 @@ pub(super) fn last_advertised(data_dir: &Path, listened: &[Url]) -> Option<Url> 
     if is_older(&member_dir) {
         return listened.first().cloned();
     }
-    let last = read_standing(&member_dir)?.addresses.pop()?;
+    let last = listed_urls(&member_dir)?;
     listened
         .iter()
         .find(|it| last.contains(&it.to_string()))
@@ -61,10 +71,7 @@ pub(super) fn choose(
     default: std::io::Result<IpAddr>,
 ) -> std::io::Result<IpAddr> {
     let member_dir = data_dir.join("member");
-    let shared = read_standing(&member_dir).filter(|it| it.listing.places.len() > 1);
-    let recorded = shared
-        .and_then(|mut it| it.addresses.pop())
-        .unwrap_or_default();
+    let recorded = listed_urls(&member_dir).unwrap_or_default();
     let host = |url: String| PeerUrl::parse(&url).ok()?.host().parse::<IpAddr>().ok();
     let mut known = own_urls
         .iter()

@@ -410,3 +410,31 @@ async fn two_disks_from_when_there_were_three_voters_stop_when_the_others_return
     let outcome = etcdctl(&cluster, 0, "--command-timeout=1s put alone v").await;
     assert_ne!(outcome.code(), Some(0));
 }
+
+#[tokio::test]
+async fn a_sole_voter_ignores_a_drill_that_was_moved_by_hand_and_has_removed_its_id() {
+    let _shared = beside_others().await;
+    let cluster = machines(3).build();
+    start(&cluster, &[0], &["--auto-init", "--cluster-size=1"]);
+    let id = vote(&cluster, &[0]).await.pop_first().expect("a voter");
+    kill(&cluster, &[0]);
+    copy(cluster.member(0).data_dir(), cluster.member(1).data_dir());
+    cluster.member(1).start_as_with(Ferrite, &[]);
+    order(
+        &cluster,
+        1,
+        &format!(
+            "member update {id:x} --peer-urls={}",
+            cluster.member(1).peer_url()
+        ),
+    )
+    .await;
+    cluster.member(1).terminate().await;
+    start(&cluster, &[1, 2], &["--cluster-size=2"]);
+    vote(&cluster, &[1, 2]).await;
+    leave(&cluster, 1).await;
+    put_until_accepted(&cluster.client(2), "drill").await;
+    cluster.member(0).start();
+    says(&cluster, 0, "a second cluster with the ID of this one").await;
+    serve(&cluster, &[0], "other", "drill").await;
+}
