@@ -41,36 +41,48 @@ struct Track {
     progress: Option<(LogIndex, u64)>,
     /// For how long it has been healthy without a break.
     healthy: Option<Duration>,
-    /// For how long it has been healthy or has caught up, without a break.
+    /// For how long it has kept up since its last break.
     present: Option<Duration>,
+    /// For how long it has been behind without progress.
+    stalled: Option<Duration>,
     absence: Option<Duration>,
     /// It has returned during this absence, and failed again.
     has_relapsed: bool,
 }
 
 impl Track {
-    fn observe(&mut self, facts: &Facts<'_>, id: MemberId, passed: Duration) {
+    fn observe(
+        &mut self,
+        facts: &Facts<'_>,
+        id: MemberId,
+        passed: Duration,
+        election_timeout: Duration,
+    ) {
         let statement = facts.statement_of(id);
         let run = statement.and_then(|it| Some(it.joiner.as_ref()?.run));
         let progress = statement.and_then(|it| Some((it.role()?.applied, it.role()?.received?)));
         let has_restarted = self.run.zip(run).is_some_and(|(old, new)| old != new);
         let is_healthy = (id == facts.id || facts.is_healthy(id)) && !has_restarted;
+        let is_connected = facts.links.contains_key(&id) && !has_restarted;
+        let is_behind = id != facts.id && facts.behind.contains(&id);
         // An older program does not state how a transfer advances.
-        let advances = statement.is_some()
-            && facts.links.contains_key(&id)
-            && !has_restarted
-            && (progress.is_none() || progress != self.progress);
-        (self.run, self.progress) = (run, progress);
+        let advances = statement.is_some() && (progress.is_none() || progress != self.progress);
+        (self.run, self.progress) = (
+            run.or(self.run).filter(|_| is_connected),
+            progress.or(self.progress),
+        );
         let longer = |time: Option<Duration>| time.map_or(Duration::ZERO, |it| it + passed);
         self.healthy = is_healthy.then(|| longer(self.healthy));
-        if is_healthy {
+        self.stalled = (is_behind && !advances).then(|| longer(self.stalled));
+        // One slow sync or late answer of a busy member is no break.
+        if !is_connected || self.stalled >= Some(election_timeout * PRESENT_AFTER) {
+            self.has_relapsed |= self.present.take().is_some() && self.absence.is_some();
+            self.absence = Some(longer(self.absence).max(self.stalled.unwrap_or_default()));
+        } else if is_behind {
+            self.present.get_or_insert_default();
+        } else {
             self.present = Some(longer(self.present));
             self.absence = self.absence.map(|it| it + passed);
-        } else if !advances {
-            self.has_relapsed |= self.present.take().is_some() && self.absence.is_some();
-            self.absence = Some(longer(self.absence));
-        } else {
-            self.present.get_or_insert_default();
         }
     }
 }
@@ -98,7 +110,7 @@ impl Health {
         for (id, member) in &facts.cluster.members {
             let track = self.tracks.entry(*id).or_default();
             track.urls.clone_from(&member.peer_urls);
-            track.observe(facts, *id, passed);
+            track.observe(facts, *id, passed, election_timeout);
             if lasts(track.present, PRESENT_AFTER)
                 || (track.present.is_some() && injected_bug!("a-moment-ends-absence"))
             {
@@ -116,7 +128,9 @@ impl Health {
 
     /// Whether a member is absent, so that rounds must go on.
     pub(crate) fn has_absence(&self) -> bool {
-        self.tracks.values().any(|it| it.absence.is_some())
+        self.tracks
+            .values()
+            .any(|it| it.absence.or(it.stalled).is_some())
     }
 
     /// The position of a newcomer in the queue. A member that was removed during an absence comes after all others.
@@ -125,5 +139,53 @@ impl Health {
         // No round has seen that removal.
         let latest = self.tracks.values().find(is_its).map(|_| usize::MAX);
         latest.or_else(|| self.dropped.iter().position(|it| it == urls))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ferrite_membership::{Cluster, ClusterId, Member};
+
+    use super::*;
+    use crate::rejoin::Link;
+
+    /// The first second at which a member that never answers counts as dead. `state` tells whether it is connected, and whether it is behind.
+    fn death(state: impl Fn(u64) -> (bool, bool)) -> Option<u64> {
+        let (own, id, mut health) = (MemberId(1), MemberId(2), Health::default());
+        let cluster = Cluster::from_members(
+            ClusterId(1),
+            [Member {
+                id,
+                ..Member::default()
+            }],
+        );
+        (0..200).find(|second| {
+            let (is_connected, is_behind) = state(*second);
+            let facts = Facts {
+                id: own,
+                leader: Some(own),
+                cluster: &cluster,
+                links: &BTreeMap::from_iter(is_connected.then_some((id, Link::Stable))),
+                behind: &BTreeSet::from_iter(is_behind.then_some(id)),
+                is_corrupt: false,
+                answers: &BTreeMap::new(),
+            };
+            health.observe(&facts, Duration::from_secs(*second), Duration::from_secs(1));
+            health.dead.contains(&id)
+        })
+    }
+
+    #[test]
+    fn a_member_that_is_away_hangs_or_keeps_crashing_counts_as_dead() {
+        assert_eq!(death(|_| (false, false)), Some(30));
+        assert_eq!(death(|_| (true, true)), Some(30));
+        assert_eq!(death(|second| (second % 7 != 0, false)), Some(30));
+    }
+
+    #[test]
+    fn a_member_that_is_busy_or_restarts_rarely_keeps_its_place() {
+        assert_eq!(death(|second| (true, second % 5 != 0)), None);
+        assert_eq!(death(|second| (second % 20 != 0, false)), None);
+        assert_eq!(death(|second| (second > 28, false)), None);
     }
 }

@@ -559,12 +559,12 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         wal.sync()?;
     }
     let member_id = recovered.metadata.node_id;
-    let cluster_id = recovered.metadata.cluster_id;
+    let cluster_id = ClusterId(recovered.metadata.cluster_id);
     let progress = applied_position(facts.progress, facts.version(), &record, &recovered)?;
     let has_reliable_members = facts.has_reliable_members();
     let stored = Cluster {
         max_learners: config.max_learners,
-        ..facts.cluster(cluster_id)
+        ..facts.cluster(cluster_id.0)
     };
     let mut storage = MemStorage::new();
     if record.index == LogIndex::ZERO && recovered.entries.is_empty() {
@@ -573,7 +573,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
             && recovered.hard_state.term == Term::ZERO
             && !knows_history(disk, config)?
         {
-            match incomplete_bootstrap(config, member_id, ClusterId(cluster_id))? {
+            match incomplete_bootstrap(config, member_id, cluster_id)? {
                 Some(cluster) => {
                     let (hard_state, entries) = bootstrap_entries(&cluster);
                     wal.save(Some(&hard_state), &entries, true)?;
@@ -581,7 +581,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
                     recovered.hard_state = hard_state;
                 }
                 None => tracing::warn!(
-                    "cluster-id" = %format!("{cluster_id:x}"),
+                    "cluster-id" = %format!("{:x}", cluster_id.0),
                     "the write-ahead log has no entries, and the flags describe another cluster than it was made for; \
                      waiting for a leader of its cluster. If there is none, remove the data folder and start again"
                 ),
@@ -634,11 +634,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
     storage.set_hard_state(recovered.hard_state);
     correct_database(config, &engine, &stored, &cluster, progress.term)?;
     let applier = build_applier(config, &engine, member_id, cluster, progress)?;
-    let found = found(
-        identity(ClusterId(cluster_id), member_id),
-        &storage,
-        &applier,
-    );
+    let found = found(identity(cluster_id, member_id), &storage, &applier);
     let history = open_history(disk, config, found)?;
     received::discard_others(&mut wal, &snaps, &record, &applier)?;
     if let Some(forged) = forged {
@@ -651,7 +647,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         disk: disk.clone(),
         wal,
         member_id,
-        cluster_id: ClusterId(cluster_id),
+        cluster_id,
         storage,
         hard_state: recovered.hard_state,
         applier,
