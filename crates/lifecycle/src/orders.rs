@@ -53,6 +53,9 @@ pub struct Orders {
     pub admitted: BTreeSet<MemberId>,
     /// The IDs of the clusters that `etcdutl recover` has replaced by this one.
     pub recovered_from: BTreeSet<ClusterId>,
+    /// Those IDs, each with a peer URL that the survivor was given. Ferrite 0.3.0 records none.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub recovered_at: BTreeSet<(ClusterId, String)>,
 }
 
 impl Orders {
@@ -61,6 +64,7 @@ impl Orders {
         self.size = self.size.max(other.size);
         self.admitted.extend(&other.admitted);
         self.recovered_from.extend(&other.recovered_from);
+        self.recovered_at.extend(other.recovered_at.iter().cloned());
     }
 
     /// Sets a size that outranks the known one. `index` is committed.
@@ -73,15 +77,17 @@ impl Orders {
         });
     }
 
-    /// The orders of the cluster that replaces the one with this ID. Its log begins again.
+    /// The orders of the cluster that replaces the one with this ID, and whose survivor has these URLs. Its log begins again.
     #[must_use]
-    pub fn after_recovery(mut self, cluster_id: ClusterId) -> Orders {
+    pub fn after_recovery(mut self, cluster_id: ClusterId, peer_urls: &[String]) -> Orders {
         self.size = self.size.map(|size| Size {
             index: LogIndex::ZERO,
             ..size
         });
         self.admitted.clear();
         self.recovered_from.insert(cluster_id);
+        self.recovered_at
+            .extend(peer_urls.iter().map(|url| (cluster_id, url.clone())));
         self
     }
 }

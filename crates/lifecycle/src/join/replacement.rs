@@ -17,7 +17,7 @@ pub fn recovered_at(cluster_id: ClusterId, answers: &Answers) -> Option<&String>
 }
 
 /// Whether an answer at one of the `listed` URLs announces a recovery. An empty machine there may have joined a rehearsal. So the
-/// survivor must run at such a URL, or else all voters of the recovered cluster.
+/// survivor must run at such a URL. After its removal, it must have been recovered at one, or all voters must run at such URLs.
 pub(crate) fn announces(answer: &Answer, replaced: ClusterId, listed: &[String]) -> bool {
     answer.running().is_some_and(|running| {
         let cluster = &running.cluster;
@@ -31,8 +31,21 @@ pub(crate) fn announces(answer: &Answer, replaced: ClusterId, listed: &[String])
             .values()
             .find(|it| cluster_id(&[it.id]) == cluster.id);
         answer.is_recovered_from(replaced)
-            && survivor.map_or_else(|| cluster.voters().all(is_listed), is_listed)
+            && survivor.map_or_else(
+                || began_at(answer, replaced, listed) || cluster.voters().all(is_listed),
+                is_listed,
+            )
     })
+}
+
+/// Whether the survivor was recovered at a `listed` URL. A recovery without that record counts, because ignoring it can lose writes.
+fn began_at(answer: &Answer, replaced: ClusterId, listed: &[String]) -> bool {
+    let records = answer
+        .joiner()
+        .into_iter()
+        .flat_map(|it| &it.orders.recovered_at);
+    let mut records = records.filter(|(id, _)| *id == replaced).peekable();
+    records.peek().is_none() || records.any(|(_, url)| listed.contains(url))
 }
 
 /// Whether a member of the cluster with this ID states that it has a leader. Such a cluster was not lost.

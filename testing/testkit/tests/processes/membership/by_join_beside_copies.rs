@@ -363,6 +363,25 @@ async fn an_empty_machine_that_has_joined_a_rehearsal_announces_no_recovery() {
 }
 
 #[tokio::test]
+async fn the_old_majority_stays_out_when_the_survivor_of_a_recovery_has_a_new_id() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(5)).await;
+    kill(&cluster, &[0, 1, 2]);
+    recover(&cluster, 0);
+    start(&cluster, &[0, 3, 4], &[]);
+    let before = vote(&cluster, &[3, 4, 0]).await;
+    vote(&cluster, &[4, 3, 0]).await;
+    wipe(&cluster, 0);
+    start(&cluster, &[0], &[]);
+    put_until_accepted(&cluster.client(0), "recovered").await;
+    assert_ne!(vote(&cluster, &[0, 3, 4]).await, before);
+    for at in [1, 2] {
+        start(&cluster, &[at], &[]);
+        says(&cluster, at, "To keep this cluster instead").await;
+    }
+}
+
+#[tokio::test]
 async fn a_learner_does_not_follow_a_drill_with_another_token() {
     let _shared = beside_others().await;
     let cluster = machines(3).build();
