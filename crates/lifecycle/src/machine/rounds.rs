@@ -320,6 +320,10 @@ impl Machine {
     }
 
     fn stored(&mut self, outcome: Result<Box<Record>, String>) -> Vec<Action> {
+        if self.stays_out() {
+            let wait = self.run.hindrance.as_ref().map(Hindrance::wait);
+            self.set_wait(Topic::Join, wait);
+        }
         match outcome {
             Ok(record) => self.stored = *record,
             Err(error) => {

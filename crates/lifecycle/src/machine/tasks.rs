@@ -223,6 +223,8 @@ impl Machine {
                 let wait = own.map(|it| Reason::Rejoin(it.to_string()).wait());
                 self.set_wait(Topic::Rejoin, wait);
             }
+            // An operator who reads that the member stays out may stop it at once. So `Event::Stored` publishes that wait.
+            Work::Advance if self.stays_out() && self.record != self.stored => {}
             Work::Advance => {
                 // Only the leader knows why, and only the learner is concerned.
                 let reason = match newcomer(&seen.cluster) {
