@@ -1,11 +1,12 @@
 //! With which processes a running member exchanges raft messages. The [machine](crate::machine) makes this value, and the transport obeys it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ferrite_membership::Cluster;
 use ferrite_proto::MemberId;
 
 use crate::history::Introduction;
+use crate::join::rollback::Generation;
 use crate::record::Places;
 use crate::succession::{is_misplaced, real_urls, same_urls};
 
@@ -25,6 +26,12 @@ pub struct Gate {
     pub(crate) joiners: BTreeSet<MemberId>,
     /// The IDs that this member does not know, and a listed one does.
     pub(crate) vouched: BTreeSet<MemberId>,
+    /// What this member records for the listed ones.
+    pub(crate) generations: BTreeMap<MemberId, Generation>,
+    /// What they record for this one, as far as it has asked.
+    pub(crate) testified: Generation,
+    /// See [`Record::excused`](crate::record::Record::excused).
+    pub(crate) excused: Generation,
 }
 
 impl Gate {
@@ -44,6 +51,28 @@ impl Gate {
         route.or_else(|| cluster.member(id).map(real_urls))
     }
 
+    /// Completes what a member with this applied membership tells the member `to`.
+    pub fn introduce(&self, cluster: &Cluster, to: MemberId, own: Introduction) -> Introduction {
+        Introduction {
+            joins: self.joins,
+            generation: self.joins.then(|| self.generation(cluster)),
+            receiver_generation: self.generations.get(&to).copied(),
+            ..own
+        }
+    }
+
+    fn generation(&self, cluster: &Cluster) -> Generation {
+        Generation::of(cluster).max(self.excused)
+    }
+
+    /// Whether a rolled-back member could send its entries by this request, or by the stream that answers it. Such a receiver asks
+    /// the sender whom it has refused, and is held from then on.
+    fn may_carry_rollback(&self, cluster: &Cluster, from: MemberId, sender: Introduction) -> bool {
+        let is_behind = |its| Some(&its) < self.generations.get(&from);
+        (sender.leads && sender.generation.is_some_and(is_behind))
+            || sender.receiver_generation > Some(self.generation(cluster).max(self.testified))
+    }
+
     /// Whether a request of the member `from` is served, which names these peer URLs. Only with `--join` are they those at which it runs.
     pub fn admits(
         &self,
@@ -61,7 +90,9 @@ impl Gate {
             None if self.joins || (self.is_forced && sender.history.parent_mark.is_none()) => {
                 self.vouched.contains(&from)
             }
-            Some(place) if has_flag => same_urls(&place, urls),
+            Some(place) if has_flag => {
+                same_urls(&place, urls) && !self.may_carry_rollback(cluster, from, sender)
+            }
             Some(place) if self.joiners.contains(&from) => {
                 same_urls(&place, urls) && !is_misplaced(cluster, from, urls)
             }

@@ -9,6 +9,8 @@ use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, Member};
 use ferrite_proto::{MemberId, Revision};
 use serde::{Deserialize, Serialize};
+
+use crate::join::rollback::Generation;
 use sha1::{Digest, Sha1};
 
 /// The revision of a store without any write.
@@ -143,6 +145,12 @@ pub struct Introduction {
     pub leads: bool,
     /// The sender has `--join`, so the peer URLs in its request are those at which it runs.
     pub joins: bool,
+    /// The generation of the sender's applied membership.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub generation: Option<Generation>,
+    /// The generation that the sender records for the receiver.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub receiver_generation: Option<Generation>,
 }
 
 /// What a member does with a request.

@@ -7,6 +7,8 @@ use ferrite_membership::ClusterId;
 use ferrite_proto::{LogIndex, MemberId};
 use serde::{Deserialize, Serialize};
 
+use crate::join::rollback::Generations;
+
 /// The sizes of a cluster. More voters only make each write slower.
 pub const SIZES: RangeInclusive<usize> = 1..=9;
 
@@ -56,6 +58,9 @@ pub struct Orders {
     /// Those IDs, each with a peer URL that the survivor was given. Ferrite 0.3.0 records none.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub recovered_at: BTreeSet<(ClusterId, String)>,
+    /// The memberships that the members have had.
+    #[serde(skip_serializing_if = "Generations::is_empty")]
+    pub generations: Generations,
 }
 
 impl Orders {
@@ -65,6 +70,7 @@ impl Orders {
         self.admitted.extend(&other.admitted);
         self.recovered_from.extend(&other.recovered_from);
         self.recovered_at.extend(other.recovered_at.iter().cloned());
+        self.generations.merge(&other.generations);
     }
 
     /// Sets a size that outranks the known one. `index` is committed.
@@ -85,6 +91,7 @@ impl Orders {
             ..size
         });
         self.admitted.clear();
+        self.generations = Generations::default();
         self.recovered_from.insert(cluster_id);
         self.recovered_at
             .extend(peer_urls.iter().map(|url| (cluster_id, url.clone())));

@@ -7,6 +7,7 @@ use ferrite_proto::{LogIndex, MemberId, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::directory::Identity;
+use crate::join::rollback::Generation;
 use crate::orders::Orders;
 use crate::succession::{real_urls, same_urls};
 
@@ -30,7 +31,9 @@ pub struct Record {
     pub replaced_at: Option<String>,
     /// The URL at which this member has seen that its disk is from before the cluster grew.
     pub outgrown_at: Option<String>,
-    /// The clusters that do not stop this member, because an operator has said so.
+    /// The generation from which an operator has accepted a rollback of this disk.
+    pub excused: Generation,
+    /// The recovered clusters that do not stop this member, because an operator has said so.
     pub ignored: BTreeSet<ClusterId>,
     /// A URL of the cluster for which an operator has given this log up.
     pub trusted: Option<String>,
@@ -113,8 +116,6 @@ pub struct Standing {
     pub moves: Vec<u64>,
     /// The peer URLs at which it has run since it last was in its place. The current ones come last.
     pub addresses: Vec<Vec<String>>,
-    /// The IDs whose removal it has seen, each with a digest of its last address.
-    pub departed: Vec<(MemberId, u64)>,
     /// A random number for this directory at its current address.
     pub instance: u64,
     /// The instances that it has seen beside their originals. Its own may be among them.

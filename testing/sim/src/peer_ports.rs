@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_lifecycle::answer::{Answer, Answers, Request};
-use ferrite_lifecycle::history::{Introduction, Verdict};
+use ferrite_lifecycle::history::Verdict;
 use ferrite_lifecycle::join::search::{Found, Search};
 use ferrite_lifecycle::observation::Observation;
 use ferrite_lifecycle::rejoin::{Link, Refusal};
@@ -52,10 +52,12 @@ impl Member {
         let (Some(own), Some(its)) = (&self.running, &other.running) else {
             return false;
         };
-        let sender = Introduction {
-            joins: other.config.join.is_some(),
-            ..its.history.introduction(its.cluster(), false, self.id)
-        };
+        let leads = its.stages.raft.leadership().is_leader;
+        let sender = its.history.introduction(its.cluster(), leads, self.id);
+        let sender = other
+            .supervisor
+            .gate()
+            .introduce(its.cluster(), self.id, sender);
         self.supervisor
             .gate()
             .admits(own.cluster(), other.id, sender, &other.config.peer_urls)

@@ -25,6 +25,10 @@ pub(crate) enum Hindrance {
     )]
     Outgrown(String),
     #[error(
+        "the member at {0} has known this member with a later membership, so this member does not lead until it has caught up"
+    )]
+    RolledBack(String),
+    #[error(
         "the member at {0} belongs to a second cluster with the ID of this one, and has a leader"
     )]
     Twin(String),
@@ -131,6 +135,9 @@ impl Hindrance {
             }
             Hindrance::Outgrown(_) => {
                 "Mount the current volume of this member. If that is lost, run etcdutl trust with the data directory of this member and that URL, which gives this data up. To keep this data instead, name this member's own peer URL; see docs/recover/copies.md"
+            }
+            Hindrance::RolledBack(_) => {
+                "Start the other members, or mount the current volume of this member. If the later data is lost, run etcdutl trust with the data directory and the peer URL of this member; see docs/recover/copies.md"
             }
             Hindrance::Twin(_) => {
                 "This member ignores that cluster. Find out which of the two is the copy, and stop it; see docs/recover/copies.md"

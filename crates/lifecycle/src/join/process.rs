@@ -70,6 +70,11 @@ impl<'a> Process<'a> {
         Some(&self.running.joiner.as_ref()?.proposed).filter(|it| !it.is_empty())
     }
 
+    /// The digest of its `--initial-cluster-token`.
+    pub(super) fn token(&self) -> Option<u64> {
+        self.running.role()?.token
+    }
+
     pub(crate) fn url(&self) -> String {
         self.urls.first().cloned().unwrap_or_default()
     }

@@ -65,15 +65,14 @@ impl<'a> Sight<'a> {
     /// The answers must be those of the member's own cluster and history.
     pub(crate) fn new(own: Process<'a>, has_leader: bool, answers: &'a Answers) -> Sight<'a> {
         let all = processes(answers);
-        let token = |it: &Process<'_>| it.running.role()?.token;
         let listed = || all.iter().filter(|it| own.lists(it));
         let mut tokens: Vec<u64> = listed().filter_map(|it| it.running.voter_token()).collect();
-        let is_barred = own.is_misplaced() && is_other_token(token(&own), tokens.clone());
+        let is_barred = own.is_misplaced() && is_other_token(own.token(), tokens.clone());
         let other_token_at = listed().next().filter(|_| is_barred).map(Process::url);
-        tokens.extend(token(&own));
+        tokens.extend(own.token());
         let (foreign, others) = all.into_iter().partition(|it| match is_barred {
-            true => token(it) != token(&own),
-            false => it.joins() && !own.lists(it) && is_other_token(token(it), tokens.clone()),
+            true => it.token() != own.token(),
+            false => it.joins() && !own.lists(it) && is_other_token(it.token(), tokens.clone()),
         });
         Sight {
             own,

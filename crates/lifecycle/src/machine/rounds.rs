@@ -178,17 +178,11 @@ impl Machine {
         if !self.joins() {
             return Vec::new();
         }
+        self.note_rollback(seen, &self.sight(seen, &own, &answers));
         if let Some(url) = trusted {
             self.trust(url, &self.sight(seen, &own, &answers), &found.answers);
         }
         self.note_recovery(seen, &found.answers);
-        let sight = self.sight(seen, &own, &answers);
-        if let Some(other) = sight
-            .outgrown_by()
-            .filter(|_| !self.record.ignored.contains(&own.cluster.id))
-        {
-            self.record.outgrown_at = Some(other.url());
-        }
         let before = (self.run.proposed.clone(), self.record.standing.clone());
         self.follow_answers(seen, &own, &answers);
         if (&before.0, &before.1) != (&self.run.proposed, &self.record.standing) {
@@ -224,10 +218,32 @@ impl Machine {
             .doubles
             .iter()
             .all(|it| self.record.standing.copies.contains(it));
-        run.is_complete = has_all_answers && knows_copies && run.hindrance.is_none();
+        run.is_complete = has_all_answers
+            && knows_copies
+            && !sight.awaits_generation()
+            && run.hindrance.is_none();
         let mut actions = Vec::from_iter(self.store());
         actions.extend(self.decide(self.task(Work::Advance), seen, &answers, now));
         actions
+    }
+
+    fn note_rollback(&mut self, seen: &Observation, sight: &Sight<'_>) {
+        self.record.orders.generations.merge(&sight.generations());
+        let testimony = sight.testimony(&sight.own);
+        if testimony.generation >= self.run.testimony.generation {
+            self.run.testimony = testimony;
+        }
+        if sight.is_outgrown()
+            && let Some(url) = self.rolled_back_at(seen)
+        {
+            self.record.outgrown_at = Some(url);
+        }
+    }
+
+    /// The URL of a process that has known this member with a later membership than its log holds.
+    fn rolled_back_at(&self, seen: &Observation) -> Option<String> {
+        let has_replayed = seen.leads() || seen.applied.1 >= seen.committed;
+        (has_replayed && self.is_rolled_back(&seen.cluster)).then(|| self.run.testimony.url.clone())
     }
 
     fn replacement(&self) -> Replacement {
@@ -290,9 +306,7 @@ impl Machine {
             record
                 .ignored
                 .extend(recovered.filter_map(Answer::cluster_id));
-            record
-                .ignored
-                .extend(is_outgrown.then_some(record.cluster_id));
+            record.excused = record.excused.max(self.run.testimony.generation);
             (record.replaced_at, record.outgrown_at) = (None, None);
             record.standing.copies.clear();
         } else if others.any(|it| it.urls.contains(&url) && it.running.is_led()) {
@@ -313,6 +327,7 @@ impl Machine {
         (record.replaced_at.clone().map(Hindrance::Replaced))
             .or(record.outgrown_at.clone().map(Hindrance::Outgrown))
             .or_else(|| Hindrance::of(sight, &record.joiners))
+            .or(self.rolled_back_at(seen).map(Hindrance::RolledBack))
             .or(recovered_at(record.cluster_id, all)
                 .cloned()
                 .map(Hindrance::Recovered))

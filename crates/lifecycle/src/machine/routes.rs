@@ -9,7 +9,6 @@ use ferrite_proto::{LogIndex, MemberId};
 use super::state::Machine;
 use crate::answer::{Answers, Running};
 use crate::gate::Gate;
-use crate::join::addresses::address_of;
 use crate::join::process::Process;
 use crate::join::sight::Sight;
 use crate::observation::Observation;
@@ -23,17 +22,8 @@ impl Machine {
         if listing.has_same_members(&standing.listing) {
             return;
         }
-        let removed = standing
-            .places()
-            .filter(|(id, _)| listing.removed.contains(id));
-        for departed in Vec::from_iter(removed.map(|(id, urls)| (id, address_of(urls)))) {
-            remember(&mut standing.departed, departed);
-        }
-        if listing.voters != standing.listing.voters {
-            // Both were decided for the old voters.
-            self.record.outgrown_at = None;
-            self.record.ignored.remove(&self.record.cluster_id);
-        }
+        // That was decided for the old listing.
+        self.record.outgrown_at = None;
         standing.listing = listing;
     }
 
@@ -193,7 +183,12 @@ impl Machine {
             gate.joins = true;
             gate.joiners.clone_from(&self.record.joiners);
             gate.is_closed = self.stays_out() || self.has_unstored_agreement();
-            gate.is_held = gate.is_closed || is_mover || listens;
+            gate.is_held = gate.is_closed || is_mover || listens || self.is_rolled_back(applied);
+            gate.excused = self.record.excused;
+            gate.testified = self.run.testimony.generation;
+            let recorded =
+                |(id, urls): (_, &Vec<_>)| (id, self.stored.orders.generations.of(id, urls));
+            gate.generations = standing.places().map(recorded).collect();
             gate.routes = self.routes(id, applied, is_mover);
             if gate.is_closed {
                 let ids = applied.members.keys().chain(standing.listing.places.keys());

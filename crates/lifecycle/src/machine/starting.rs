@@ -312,6 +312,9 @@ impl Machine {
         if !record.belongs_to(identity) {
             (record.standing, record.outgrown_at, record.trusted) = Default::default();
         }
+        if !record.belongs_to(identity) || entered.is_some() {
+            (record.orders.generations, record.excused) = Default::default();
+        }
         if let Some(entered) = entered {
             // The log has an entry for each member.
             record.standing.listing = Listing::of(&entered, LogIndex(entered.members.len() as u64));

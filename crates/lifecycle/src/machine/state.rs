@@ -16,6 +16,7 @@ use crate::gate::Gate;
 use crate::join::health::Health;
 use crate::join::hindrance::Hindrance;
 use crate::join::replacement::Replacement;
+use crate::join::rollback::{Generation, Testimony};
 use crate::observation::Observation;
 use crate::orders::Orders;
 use crate::record::{Listing, Places, Record, Standing};
@@ -65,6 +66,8 @@ pub(super) struct RunState {
     pub(super) next_goal: Option<LogIndex>,
     /// What the last search has shown of a recovery. Only the record says whether the member stays out.
     pub(super) sighting: Replacement,
+    /// The highest generation that another process has recorded for this member.
+    pub(super) testimony: Testimony,
     /// The move of all voters that it is ready for.
     pub(super) proposed: Places,
     /// The members that expect this one, and the voters of its agreed move, where they run.
@@ -133,6 +136,11 @@ impl Machine {
     pub(super) fn stays_out(&self) -> bool {
         let record = &self.record;
         record.replaced_at.is_some() || record.outgrown_at.is_some() || record.trusted.is_some()
+    }
+
+    /// Whether the member has had a later membership than this applied one. That ends when it has caught up.
+    pub(super) fn is_rolled_back(&self, applied: &Cluster) -> bool {
+        Generation::of(applied).max(self.record.excused) < self.run.testimony.generation
     }
 
     /// With which processes the member exchanges raft messages.

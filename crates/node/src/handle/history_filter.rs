@@ -43,7 +43,7 @@ impl HistoryFilter {
             is_untouched: self.own.is_untouched(),
             knows_receiver: cluster.member(to).is_some_and(has_published),
             leads,
-            joins: false,
+            ..Introduction::default()
         }
     }
 

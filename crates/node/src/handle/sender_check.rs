@@ -48,10 +48,8 @@ impl SenderCheck<'_> {
 
     /// The text that accompanies each request to the member `to`.
     pub fn introduction(&self, leads: bool, to: MemberId) -> Option<String> {
-        let own = Introduction {
-            joins: self.config.join.is_some(),
-            ..self.history.introduction(&self.cluster, leads, to)
-        };
+        let own = self.history.introduction(&self.cluster, leads, to);
+        let own = self.keeper.gate().introduce(&self.cluster, to, own);
         Some(format!("{to:x} {}", serde_json::to_string(&own).ok()?))
     }
 

@@ -125,17 +125,24 @@ impl Site {
         Err(format!("{} keeps crashing, and is not replaced", name(at)))
     }
 
-    /// A cluster grows from one voter, whose machine then gets its old disk back.
+    /// A cluster grows by two voters. A quorum of its first voters then gets its old disks back.
     pub(super) fn roll_back(&mut self) -> Outcome {
-        let Some((at, _)) = self.leader() else {
-            return Ok(());
-        };
-        let old = self.copy_of(at);
-        self.ordered.size = 3;
-        self.give(|orders| orders.resize(3, LogIndex::ZERO))?;
+        // Each disk must have the last change of the membership.
+        self.steps(20)?;
+        self.become_whole("nothing")?;
+        let voters = Vec::from_iter(
+            (0..MACHINES).filter(|at| self.running(*at).is_some() && self.is_listed(*at)),
+        );
+        let quorum = voters.iter().take(voters.len() / 2 + 1);
+        let disks = Vec::from_iter(quorum.map(|at| (*at, self.copy_of(*at))));
+        let size = voters.len() + 2;
+        self.ordered.size = size;
+        self.give(|orders| orders.resize(size, LogIndex::ZERO))?;
         self.become_whole("a resize")?;
-        self.note(at, "disks from before the cluster grew");
-        self.mount(at, Some(old));
+        for (at, disk) in disks {
+            self.note(at, "disks from before the cluster grew");
+            self.mount(at, Some(disk));
+        }
         self.steps(40)
     }
 
@@ -151,7 +158,8 @@ impl Site {
         let (leader, cluster) =
             (self.joins() && waits && !member.is_drill).then(|| self.leader())??;
         let own = self.running(at)?.cluster();
-        let is_outgrown = own.voters().count() == 1 && member.supervisor.gate().is_held();
+        let is_outgrown =
+            own.voters().count() < cluster.voters().count() && member.supervisor.gate().is_held();
         let is_out = own.id == cluster.id && (is_outgrown || cluster.is_removed(member.id));
         let url = is_out.then(|| self.members[leader].config.peer_urls[0].clone())?;
         self.stats.count("orders to trust a cluster");

@@ -63,7 +63,7 @@ impl Site {
                 11 | 12 => self.drill()?,
                 13 => self.rehearse()?,
                 14 if before > 2 => self.crash_repeatedly(at)?,
-                15 if before == 1 => self.roll_back()?,
+                15 if matches!(before, 1 | 3) => self.roll_back()?,
                 _ => self.move_machines(at),
             }
             self.disturb()?;

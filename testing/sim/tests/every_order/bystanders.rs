@@ -167,13 +167,11 @@ impl Bystanders {
     }
 
     fn admits(&mut self, own: &Process, other: &Process) -> bool {
-        let (cluster, sender) = (
-            self.cluster(own),
-            Introduction {
-                joins: true,
-                ..Introduction::default()
-            },
-        );
+        let (cluster, its) = (self.cluster(own), self.cluster(other));
+        let sender =
+            self.machines[other.machine]
+                .gate()
+                .introduce(&its, own.id, Introduction::default());
         let gate = self.machines[own.machine].gate();
         own.id != other.id
             && !cluster.is_removed(other.id)

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use ferrite_testkit::ServerKind::{Ferrite, Ferrite03};
 use ferrite_testkit::{
-    Cluster, NameServer, Outcome, WAIT_TIMEOUT, eventually, put_until_accepted, run, run_ferrite,
+    Cluster, NameServer, Outcome, WAIT_TIMEOUT, put_until_accepted, run, run_ferrite,
 };
 
 use super::by_join::{
@@ -14,7 +14,7 @@ use super::by_join::{
 use super::by_join_after_recovery::recover;
 use crate::beside_others;
 
-fn copy(from: &Path, to: &Path) {
+pub(super) fn copy(from: &Path, to: &Path) {
     let arguments = ["-aT".as_ref(), "--sparse=always".as_ref(), from, to];
     assert_eq!(run("cp".as_ref(), &arguments, WAIT_TIMEOUT).code(), Some(0));
 }
@@ -30,7 +30,7 @@ fn copy_voters(cluster: &Cluster) {
     });
 }
 
-fn kill(cluster: &Cluster, indexes: &[usize]) {
+pub(super) fn kill(cluster: &Cluster, indexes: &[usize]) {
     indexes.iter().for_each(|at| cluster.member(*at).kill9());
 }
 
@@ -49,13 +49,13 @@ fn trust(cluster: &Cluster, at: usize, believed: usize, timeout: &str) -> Outcom
     )
 }
 
-fn trusts(cluster: &Cluster, at: usize, believed: usize) {
+pub(super) fn trusts(cluster: &Cluster, at: usize, believed: usize) {
     let outcome = trust(cluster, at, believed, "25s");
     assert_eq!(outcome.code(), Some(0), "{}", outcome.stderr);
 }
 
 /// Checks that these members take writes, and have one key and not the other.
-async fn serve(cluster: &Cluster, indexes: &[usize], present: &str, absent: &str) {
+pub(super) async fn serve(cluster: &Cluster, indexes: &[usize], present: &str, absent: &str) {
     for at in indexes {
         put_until_accepted(&cluster.client(*at), "other").await;
         let keys = etcdctl(cluster, *at, "get --consistency=s --keys-only --from-key a")
@@ -188,59 +188,6 @@ async fn only_a_rehearsal_at_a_listed_address_stops_members_and_a_command_ends_t
     kill(&cluster, &[1, 2]);
     start(&cluster, &[1, 2], &[]);
     serve(&cluster, &[1, 2], "other", "rehearsal").await;
-}
-
-#[tokio::test]
-async fn a_disk_from_before_the_cluster_grew_serves_no_write() {
-    roll_back_first_voter(false).await;
-}
-
-#[tokio::test]
-async fn a_disk_from_before_the_cluster_grew_serves_no_write_after_its_replacement() {
-    roll_back_first_voter(true).await;
-}
-
-async fn roll_back_first_voter(is_replaced: bool) {
-    let _shared = beside_others().await;
-    let cluster = machines(4).build();
-    let (first, old) = (cluster.member(0), cluster.scratch().join("old"));
-    // Its flag leads to no other member, so it learns of them only by their calls.
-    first.start_as_with(
-        Ferrite,
-        &[
-            "--join",
-            first.peer_url(),
-            "--auto-init",
-            "--cluster-size=1",
-        ],
-    );
-    order(&cluster, 0, "cluster resize 3").await;
-    first.terminate().await;
-    copy(first.data_dir(), &old);
-    first.start();
-    start(&cluster, &[1, 2], &[]);
-    vote(&cluster, &[0, 1, 2]).await;
-    first.kill9();
-    put_until_accepted(&cluster.client(1), "later").await;
-    std::fs::remove_dir_all(first.data_dir()).expect("a directory");
-    copy(&old, first.data_dir());
-    if is_replaced {
-        start(&cluster, &[3], &[]);
-        vote(&cluster, &[1, 2, 3]).await;
-        cluster.member(3).ready(WAIT_TIMEOUT).await;
-        leave(&cluster, 3).await;
-    }
-    first.start();
-    says(&cluster, 0, "from before the cluster grew").await;
-    assert_ne!(
-        etcdctl(&cluster, 0, "--command-timeout=1s put alone v")
-            .await
-            .code(),
-        Some(0)
-    );
-    trusts(&cluster, 0, 1);
-    serve(&cluster, &[0], "later", "alone").await;
-    vote(&cluster, &[0, 1, 2]).await;
 }
 
 #[tokio::test]
@@ -399,54 +346,6 @@ async fn a_learner_does_not_follow_a_drill_with_another_token() {
 }
 
 #[tokio::test]
-async fn two_disks_from_when_there_were_three_voters_are_noticed_when_the_others_return() {
-    let _shared = beside_others().await;
-    let cluster = three_voters(steady_machines(5)).await;
-    let old = |at: usize| cluster.scratch().join(format!("old{at}"));
-    for at in 0..2 {
-        cluster.member(at).pause();
-        copy(cluster.member(at).data_dir(), &old(at));
-        cluster.member(at).resume();
-    }
-    order(&cluster, 0, "cluster resize 5").await;
-    start(&cluster, &[3, 4], &[]);
-    vote(&cluster, &[2, 0, 1, 3, 4]).await;
-    put_until_accepted(&cluster.client(2), "later").await;
-    cluster.wait_healthy().await;
-    kill(&cluster, &[0, 1, 2, 3, 4]);
-    for at in 0..2 {
-        wipe(&cluster, at);
-        copy(&old(at), cluster.member(at).data_dir());
-    }
-    start(&cluster, &[0, 1], &[]);
-    put_until_accepted(&cluster.client(0), "alone").await;
-    // Their term must not be below that of the others.
-    for at in [0, 1, 0, 1, 0] {
-        cluster.move_leader(at).await;
-    }
-    start(&cluster, &[2, 3, 4], &[]);
-    // The sound voter stops at an entry that contradicts its log, which may arrive before the old leader has asked that voter.
-    let stays_out = || {
-        cluster
-            .member(0)
-            .log_contains("from before the cluster grew")
-    };
-    let voter_stops = || {
-        cluster
-            .member(2)
-            .log_contains("the cluster has another entry in its place")
-    };
-    eventually("one side names the rollback", WAIT_TIMEOUT, async || {
-        (stays_out() || voter_stops()).then_some(())
-    })
-    .await;
-    if stays_out() {
-        let outcome = etcdctl(&cluster, 0, "--command-timeout=1s put alone v").await;
-        assert_ne!(outcome.code(), Some(0));
-    }
-}
-
-#[tokio::test]
 async fn a_sole_voter_ignores_a_drill_that_was_moved_by_hand_and_has_removed_its_id() {
     let _shared = beside_others().await;
     let cluster = machines(3).build();
@@ -471,5 +370,24 @@ async fn a_sole_voter_ignores_a_drill_that_was_moved_by_hand_and_has_removed_its
     put_until_accepted(&cluster.client(2), "drill").await;
     cluster.member(0).start();
     says(&cluster, 0, "a second cluster with the ID of this one").await;
+    serve(&cluster, &[0], "other", "drill").await;
+}
+
+#[tokio::test]
+async fn a_sole_voter_ignores_its_clone_that_lists_it_beside_a_second_voter() {
+    let _shared = beside_others().await;
+    let cluster = machines(3).build();
+    start(&cluster, &[0], &["--auto-init", "--cluster-size=1"]);
+    vote(&cluster, &[0]).await;
+    kill(&cluster, &[0]);
+    copy(cluster.member(0).data_dir(), cluster.member(1).data_dir());
+    cluster.member(1).start_as_with(Ferrite, &[]);
+    put_until_accepted(&cluster.client(1), "drill").await;
+    let addition = format!("member add m2 --peer-urls={}", cluster.member(2).peer_url());
+    order(&cluster, 1, &addition).await;
+    cluster.member(1).terminate().await;
+    start(&cluster, &[1], &[]);
+    says(&cluster, 1, "and is listed at").await;
+    cluster.member(0).start();
     serve(&cluster, &[0], "other", "drill").await;
 }

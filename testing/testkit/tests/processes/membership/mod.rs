@@ -2,6 +2,7 @@
 
 mod by_join;
 mod by_join_after_recovery;
+mod by_join_after_rollbacks;
 mod by_join_beside_copies;
 mod by_join_with_failing_members;
 mod discovery_service;
