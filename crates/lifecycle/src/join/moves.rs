@@ -104,20 +104,28 @@ impl<'a> Sight<'a> {
         })
     }
 
-    /// Whether a voter runs at the address which the agreed move takes it from, and knows of no such move.
+    /// Whether this member stays at its address, and sees the original of a voter that the agreed move takes elsewhere.
+    ///
+    /// A mover keeps its agreement. Its vote may have elected a member that stays, which then has an entry and cannot go back.
     pub(crate) fn has_original_of_agreed_mover(&self) -> bool {
         let own = &self.own.standing;
-        self.others.iter().any(|it| {
-            let is_at_origin = own
-                .listing
-                .places
-                .get(&it.id)
-                .is_some_and(|urls| same_urls(urls, &it.urls));
-            own.listing.voters.contains(&it.id)
-                && is_at_origin
-                && !self.own.lists(it)
-                && it.standing.agreed.is_empty()
-        })
+        let stays = own
+            .listing
+            .places
+            .get(&self.own.id)
+            .is_some_and(|urls| same_urls(urls, &self.own.urls));
+        stays
+            && self.others.iter().any(|it| {
+                let is_at_origin = own
+                    .listing
+                    .places
+                    .get(&it.id)
+                    .is_some_and(|urls| same_urls(urls, &it.urls));
+                own.listing.voters.contains(&it.id)
+                    && is_at_origin
+                    && !self.own.lists(it)
+                    && it.standing.agreed.is_empty()
+            })
     }
 
     /// Whether a listed process expects this member, and all voters of its agreed move, where they run.

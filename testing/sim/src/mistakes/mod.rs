@@ -23,6 +23,7 @@ use ferrite_datadir::disk::Disk;
 use ferrite_datadir::history_file::read_identity;
 use ferrite_lifecycle::history::{History, has_published};
 use ferrite_lifecycle::rejoin::is_under_way;
+use ferrite_node::handle::sender_check::Gatekeeper as _;
 use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::Message;
 use ferrite_wal::memfs::MemFs;
@@ -325,13 +326,14 @@ impl Site {
                 let members = it.cluster().members.values().map(|m| (m.id, m.is_learner));
                 let members: Vec<_> = members.collect();
                 format!(
-                    "{} is {:x} with {:x?}, leader {:x}, commit {}, members {members:x?}, at {:?}, {:?}",
+                    "{} is {:x} with {:x?}, leader {:x}, commit {}, members {members:x?}, at {:?}, routes {:x?}, {:?}",
                     name(at),
                     own.member_id,
                     own.history,
                     seen.leader,
                     seen.committed,
                     self.members[at].config.peer_urls,
+                    self.members[at].supervisor.gate().routes(),
                     Vec::from_iter(
                         self.members[at]
                             .supervisor
