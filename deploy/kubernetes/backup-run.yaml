@@ -53,8 +53,8 @@ spec:
         app.kubernetes.io/instance: etcd
         app.kubernetes.io/name: ferrite
       annotations:
-        prometheus.io/scrape: "true"
         prometheus.io/port: "2389"
+        prometheus.io/scrape: "true"
     spec:
       # Without this, a service `etcd` would set variables such as ETCD_PORT, which etcd takes for flags.
       enableServiceLinks: false

@@ -103,6 +103,13 @@ spec:
   failedJobsHistoryLimit: 3
   successfulJobsHistoryLimit: 1
   jobTemplate:
+    metadata:
+      labels:
+        app: etcd-backup
+        app.kubernetes.io/component: snapshots
+        app.kubernetes.io/instance: etcd
+        app.kubernetes.io/name: ferrite
+        app.kubernetes.io/version: 0.3.0
     spec:
       backoffLimit: 3
       activeDeadlineSeconds: 3600

@@ -87,14 +87,18 @@ metadata:
     app.kubernetes.io/version: 0.3.0
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [get]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [data-etcd-0, data-etcd-1, data-etcd-2, data-etcd-3, data-etcd-4, data-etcd-5, data-etcd-6, data-etcd-7, data-etcd-8], verbs: [get]}
   - {apiGroups: [apps], resources: [statefulsets/status], resourceNames: ["etcd"], verbs: [patch]}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [etcd-size, etcd-state], verbs: [get, patch]}
   # Some clusters demand this right for setting the owner.
   - {apiGroups: [""], resources: [configmaps], resourceNames: [etcd-state], verbs: [delete]}
-  - {apiGroups: [""], resources: [configmaps, pods], verbs: [create]}
+  - {apiGroups: [""], resources: [configmaps], verbs: [create]}
+  - {apiGroups: [""], resources: [pods], verbs: [create]}
   - {apiGroups: [""], resources: [pods], resourceNames: [etcd-0, etcd-1, etcd-2, etcd-3, etcd-4, etcd-5, etcd-6, etcd-7, etcd-8], verbs: [get, patch, delete]}
   - {apiGroups: [""], resources: [pods/eviction], resourceNames: [etcd-0, etcd-1, etcd-2, etcd-3, etcd-4, etcd-5, etcd-6, etcd-7, etcd-8], verbs: [create]}
-  - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [data-etcd-0, data-etcd-1, data-etcd-2, data-etcd-3, data-etcd-4, data-etcd-5, data-etcd-6, data-etcd-7, data-etcd-8], verbs: [get]}
+  - {apiGroups: [apps], resources: [deployments], resourceNames: [etcd-controller], verbs: [get]}
+  # The name of its own replica set is not known in advance.
+  - {apiGroups: [apps], resources: [replicasets], verbs: [get]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -108,8 +112,9 @@ metadata:
     app.kubernetes.io/version: 0.3.0
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [get]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [data-etcd-0, data-etcd-1, data-etcd-2, data-etcd-3, data-etcd-4, data-etcd-5, data-etcd-6, data-etcd-7, data-etcd-8], verbs: [get]}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [etcd-state], verbs: [get]}
-  - {apiGroups: [""], resources: [pods], resourceNames: [etcd-0], verbs: [get]}
+  - {apiGroups: [""], resources: [pods], resourceNames: [etcd-0, etcd-1, etcd-2, etcd-3, etcd-4, etcd-5, etcd-6, etcd-7, etcd-8], verbs: [get, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -211,7 +216,7 @@ metadata:
     app.kubernetes.io/name: ferrite
     app.kubernetes.io/version: 0.3.0
   annotations:
-    ferrite/values: "061bf26b63f4f71a"
+    ferrite/values: "97f36bdd5285f18e"
 spec:
   serviceName: etcd-peers
   replicas: 3
@@ -267,7 +272,7 @@ spec:
           labelSelector:
             matchLabels:
               app: etcd
-      # Executes a restore or a recovery, and keeps the data of a replaced cluster from running.
+      # Announces the address, executes a restore or a recovery, and keeps the data of a replaced cluster from running.
       initContainers:
         - name: prepare
           image: "ferrite-etcd:0.3.0"
@@ -378,6 +383,8 @@ spec:
                   name: etcd-size
                   key: members
                   optional: true
+          # The controller reads the reason for a crash there.
+          terminationMessagePolicy: FallbackToLogsOnError
           # Kubernetes stops all surplus pods at once, so their members leave the cluster first.
           lifecycle:
             preStop:
@@ -454,7 +461,7 @@ spec:
                       path: root.crt
                     - key: root.key
                       path: root.key
-        # The controller writes the addresses of the pods here, because DNS keeps old ones in its cache.
+        # Each new pod and the controller write the addresses of the pods here, because DNS keeps old ones in its cache.
         - name: peers
           downwardAPI:
             items:
@@ -531,7 +538,7 @@ spec:
             - --name=etcd
             - --pki=/etc/etcd/pki
             - --members=3
-            - --values-digest=061bf26b63f4f71a
+            - --values-digest=97f36bdd5285f18e
           env:
             - name: ETCDCTL_API
               value: "3"
@@ -543,6 +550,10 @@ spec:
               value: /etc/etcd/pki/root.crt
             - name: ETCDCTL_KEY
               value: /etc/etcd/pki/root.key
+            - name: POD_TEMPLATE_HASH
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['pod-template-hash']
           readinessProbe:
             httpGet:
               path: /readyz

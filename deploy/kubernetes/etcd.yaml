@@ -74,14 +74,18 @@ metadata:
     app.kubernetes.io/version: 0.3.0
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [get]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [data-etcd-0, data-etcd-1, data-etcd-2, data-etcd-3, data-etcd-4, data-etcd-5, data-etcd-6, data-etcd-7, data-etcd-8], verbs: [get]}
   - {apiGroups: [apps], resources: [statefulsets/status], resourceNames: ["etcd"], verbs: [patch]}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [etcd-size, etcd-state], verbs: [get, patch]}
   # Some clusters demand this right for setting the owner.
   - {apiGroups: [""], resources: [configmaps], resourceNames: [etcd-state], verbs: [delete]}
-  - {apiGroups: [""], resources: [configmaps, pods], verbs: [create]}
+  - {apiGroups: [""], resources: [configmaps], verbs: [create]}
+  - {apiGroups: [""], resources: [pods], verbs: [create]}
   - {apiGroups: [""], resources: [pods], resourceNames: [etcd-0, etcd-1, etcd-2, etcd-3, etcd-4, etcd-5, etcd-6, etcd-7, etcd-8], verbs: [get, patch, delete]}
   - {apiGroups: [""], resources: [pods/eviction], resourceNames: [etcd-0, etcd-1, etcd-2, etcd-3, etcd-4, etcd-5, etcd-6, etcd-7, etcd-8], verbs: [create]}
-  - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [data-etcd-0, data-etcd-1, data-etcd-2, data-etcd-3, data-etcd-4, data-etcd-5, data-etcd-6, data-etcd-7, data-etcd-8], verbs: [get]}
+  - {apiGroups: [apps], resources: [deployments], resourceNames: [etcd-controller], verbs: [get]}
+  # The name of its own replica set is not known in advance.
+  - {apiGroups: [apps], resources: [replicasets], verbs: [get]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -95,8 +99,9 @@ metadata:
     app.kubernetes.io/version: 0.3.0
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [get]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [data-etcd-0, data-etcd-1, data-etcd-2, data-etcd-3, data-etcd-4, data-etcd-5, data-etcd-6, data-etcd-7, data-etcd-8], verbs: [get]}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [etcd-state], verbs: [get]}
-  - {apiGroups: [""], resources: [pods], resourceNames: [etcd-0], verbs: [get]}
+  - {apiGroups: [""], resources: [pods], resourceNames: [etcd-0, etcd-1, etcd-2, etcd-3, etcd-4, etcd-5, etcd-6, etcd-7, etcd-8], verbs: [get, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -198,7 +203,7 @@ metadata:
     app.kubernetes.io/name: ferrite
     app.kubernetes.io/version: 0.3.0
   annotations:
-    ferrite/values: "6778bd62f65c6c80"
+    ferrite/values: "ed841f5aa06c86ce"
 spec:
   serviceName: etcd-peers
   replicas: 3
@@ -254,7 +259,7 @@ spec:
           labelSelector:
             matchLabels:
               app: etcd
-      # Executes a restore or a recovery, and keeps the data of a replaced cluster from running.
+      # Announces the address, executes a restore or a recovery, and keeps the data of a replaced cluster from running.
       initContainers:
         - name: prepare
           image: "ferrite-etcd:0.3.0"
@@ -344,6 +349,8 @@ spec:
                   name: etcd-size
                   key: members
                   optional: true
+          # The controller reads the reason for a crash there.
+          terminationMessagePolicy: FallbackToLogsOnError
           # Kubernetes stops all surplus pods at once, so their members leave the cluster first.
           lifecycle:
             preStop:
@@ -396,7 +403,7 @@ spec:
             - name: peers
               mountPath: /etc/etcd/peers
       volumes:
-        # The controller writes the addresses of the pods here, because DNS keeps old ones in its cache.
+        # Each new pod and the controller write the addresses of the pods here, because DNS keeps old ones in its cache.
         - name: peers
           downwardAPI:
             items:
@@ -472,12 +479,16 @@ spec:
             - control
             - --name=etcd
             - --members=3
-            - --values-digest=6778bd62f65c6c80
+            - --values-digest=ed841f5aa06c86ce
           env:
             - name: ETCDCTL_API
               value: "3"
             - name: ETCDCTL_ENDPOINTS
               value: http://etcd:2379
+            - name: POD_TEMPLATE_HASH
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['pod-template-hash']
           readinessProbe:
             httpGet:
               path: /readyz

@@ -59,6 +59,8 @@ pub struct Pod {
     pub is_in_leader_zone: bool,
     /// The report of its kubelet.
     pub stage: Stage,
+    /// Its kubelet reports that the member has ended, and waits before the next start.
+    pub has_crashed: bool,
     /// Its kubelet reports it as ready.
     pub is_ready: bool,
     /// The statement at its peer port.
@@ -88,7 +90,7 @@ impl Pod {
 
     /// Whether its member states that it has no log with which it could vote.
     pub(crate) fn lacks_log(&self) -> bool {
-        matches!(&self.answer, Some(Answer::Starting(it)) if it.is_empty || it.request.is_some())
+        self.answer.as_ref().is_some_and(Answer::lacks_log)
     }
 
     /// Whether clients get answers from it through the service.

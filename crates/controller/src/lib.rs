@@ -10,6 +10,7 @@
 //! 3. **A recovery names a cluster ID**, which it ends. It begins when every earlier pod is gone, and its order is never taken again.
 //! 4. **Silence permits nothing.** A member that may vote is stopped only if the others state that they can do without it, or if
 //!    the kubelets report too that no member serves.
+//! 5. **A template is tried in one pod.** No further pod is stopped for it until a member has worked with it.
 
 mod beginning;
 mod facts;
@@ -28,6 +29,9 @@ pub use record::{Permit, Phase, Record, Recovery, StatedLog};
 
 /// A state counts as lasting after this time. An election, or the restart of a pod, takes less.
 pub const LASTING: Duration = Duration::from_secs(15);
+
+/// After this time without a round, the cluster may have recovered unobserved. Rounds are at most 10 seconds apart, and one may fail.
+const GAP_MAX: Duration = Duration::from_secs(30);
 
 /// One action. A number is the ordinal of a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,6 +70,7 @@ pub struct Decision {
 /// What a controller remembers between rounds. A new process only waits longer.
 #[derive(Debug, Default)]
 pub struct Controller {
+    decided_at: Duration,
     down_since: Option<Duration>,
     settled_since: Option<Duration>,
 }
@@ -79,6 +84,9 @@ fn lasts(since: &mut Option<Duration>, holds: bool, now: Duration) -> bool {
 impl Controller {
     /// Decides a round. The `stored` record was read before the facts, and is `None` if there is none.
     pub fn decide(&mut self, facts: &Facts, stored: Option<&Record>, now: Duration) -> Decision {
+        if now.saturating_sub(std::mem::replace(&mut self.decided_at, now)) > GAP_MAX {
+            (self.down_since, self.settled_since) = (None, None);
+        }
         let is_down =
             facts.replicas > 0 && !facts.pods.values().any(|it| it.has_leader || it.is_ready);
         let is_lost = lasts(&mut self.down_since, is_down, now);

@@ -2,7 +2,7 @@
 
 use ferrite_lifecycle::answer::{Answer, Running};
 
-use crate::{Decision, Facts, Pod, Step};
+use crate::{Decision, Facts, Pod, Stage, Step};
 
 pub(crate) fn decide(facts: &Facts, is_lost: bool, decision: &mut Decision) {
     if !facts.is_template_released {
@@ -28,9 +28,29 @@ pub(crate) fn decide(facts: &Facts, is_lost: bool, decision: &mut Decision) {
     let useless = outdated().filter(|(_, it)| {
         is_lost || !may_vote(it) || (!it.serves && !it.is_ready && has_spare_quorum)
     });
+    // Without a cluster, a template has no member to harm.
+    let is_harmless = decision.record.cluster_id.is_none();
+    let (free, exposed): (Vec<_>, Vec<_>) = useless
+        .partition(|(_, it)| is_harmless || it.is_current || is_template_proven_for(facts, it));
     decision
         .steps
-        .extend(useless.map(|(at, _)| Step::Delete(*at)));
+        .extend(free.into_iter().map(|(at, _)| Step::Delete(*at)));
+    let least_useful = exposed.into_iter().min_by_key(|(_, it)| {
+        (
+            !it.has_crashed,
+            may_vote(it),
+            it.answer.is_some(),
+            it.stage == Stage::Running,
+        )
+    });
+    match (least_useful, trial_pod(facts)) {
+        (Some((at, _)), None) => decision.steps.push(Step::Delete(*at)),
+        (Some(_), Some(trial)) => decision.waits.push(format!(
+            "no further pod gets the new template until it works in {}. Correct the values. If they are right, delete the other pods one at a time",
+            facts.pod_name(trial)
+        )),
+        (None, _) => {}
+    }
 
     let is_changing = decision
         .steps
@@ -49,6 +69,26 @@ pub(crate) fn decide(facts: &Facts, is_lost: bool, decision: &mut Decision) {
             Step::Delete(*at)
         });
     }
+}
+
+/// A pod that has the newest template, or is about to get it.
+fn trial_pod(facts: &Facts) -> Option<usize> {
+    (0..facts.replicas).find(|at| {
+        facts
+            .pods
+            .get(at)
+            .is_none_or(|it| it.is_current || it.is_terminating)
+    })
+}
+
+/// Whether the newest template works well enough in some pod to be given to this one.
+fn is_template_proven_for(facts: &Facts, pod: &Pod) -> bool {
+    let runs_voter = pod.stage == Stage::Running && may_vote(pod);
+    let proves = |current: &Pod| match runs_voter {
+        true => current.serves || !current.links.is_empty(),
+        false => current.answer.is_some(),
+    };
+    facts.pods.values().filter(|it| it.is_current).any(proves)
 }
 
 /// A silent member may vote whatever its kubelet has reported, because reports lag.

@@ -15,6 +15,8 @@ use crate::history_file::HistoryFile;
 
 /// Name of the marker in the member directory.
 pub const FILE: &str = "log-fault";
+/// The words in a marker which say that the data directory may hold the only copy of acknowledged writes.
+pub const ONLY_COPY: &str = "other members have lost acknowledged writes";
 
 /// The marker file of one member.
 #[derive(Clone)]

@@ -49,6 +49,18 @@ pub fn peek(member_dir: &Path) -> Option<Record> {
     record_file::read(&Disk::real(), &member_dir.join(ORDERS_FILE)).ok()?
 }
 
+/// Records in the directory of a stopped member that its volume is from a backup. Without a readable file, this does nothing.
+///
+/// # Errors
+/// The I/O error.
+pub fn mark_restored(member_dir: &Path) -> io::Result<()> {
+    let Some(mut record) = peek(member_dir) else {
+        return Ok(());
+    };
+    record.is_restored = true;
+    record_file::write(&Disk::real(), &member_dir.join(ORDERS_FILE), &record, false)
+}
+
 /// Writes the file of a member whose cluster replaces the old one.
 ///
 /// # Errors

@@ -29,6 +29,11 @@ pub enum Answer {
 }
 
 impl Answer {
+    /// Whether the process states that it has no log with which it could vote.
+    pub fn lacks_log(&self) -> bool {
+        matches!(self, Answer::Starting(it) if it.is_empty || it.request.is_some())
+    }
+
     /// The statement of a member that knows the membership of its cluster.
     pub fn running(&self) -> Option<&Running> {
         match self {

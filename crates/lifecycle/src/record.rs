@@ -37,6 +37,8 @@ pub struct Record {
     pub ignored: BTreeSet<ClusterId>,
     /// A URL of the cluster for which an operator has given this log up.
     pub trusted: Option<String>,
+    /// The volume is from a backup, and a voter may have a newer one.
+    pub is_restored: bool,
     /// The member for which the standing holds.
     pub owner: Option<Identity>,
     /// Where it expects the members.

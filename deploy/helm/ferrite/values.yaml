@@ -17,7 +17,7 @@ image:
   # The default is the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
-  # Names of secrets.
+  # Names of secrets. Without any, Helm takes those of the default service account. Tools that only render the chart cannot.
   pullSecrets: []
 
 # The volume of each member. To grow it, follow the steps in the manual.
@@ -58,7 +58,16 @@ rbac:
 # Use OnDelete if you may not grant `patch` on statefulsets/status. With both, the controller replaces the pods.
 updateStrategy: RollingUpdate
 
+# For the pods of all jobs. A sidecar that never ends keeps a job from completing, so switch a service mesh off here.
+jobs:
+  podAnnotations: {}
+  podLabels: {}
+
 controller:
+  # Lets the controller run a surplus voter again that could not leave. A right to create pods reaches every secret of the namespace.
+  createPods: true
+  podAnnotations: {}
+  podLabels: {}
   resources:
     requests:
       cpu: 10m
@@ -81,7 +90,9 @@ zoneSpread: preferred
 leaderZone: ""
 nodeSelector: {}
 tolerations: []
+# For the pods of the members.
 podAnnotations: {}
+# For all pods. Those under `jobs`, `controller` and `backup` outrank them.
 podLabels: {}
 priorityClass:
   name: ""
@@ -133,6 +144,8 @@ backup:
   serviceAccountName: ""
   # More flags of `etcdutl backup run`, such as --encrypt-to=age1… or --keep=30d.
   extraArgs: []
+  podAnnotations: {}
+  podLabels: {}
   # With a bucket, the volume holds temporary files only.
   storage:
     size: 50Gi

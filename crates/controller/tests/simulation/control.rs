@@ -91,6 +91,7 @@ impl World {
             is_terminating: pod.is_terminating,
             is_in_leader_zone: at == 1,
             stage: pod.reported_stage,
+            has_crashed: pod.is_prepared && pod.template.is_broken,
             is_ready: pod.is_reported_ready,
             ..Pod::default()
         };
@@ -106,6 +107,7 @@ impl World {
             links: self
                 .pods
                 .keys()
+                .filter(|other| **other != at && self.voter(at).is_some())
                 .filter_map(|at| Some(self.voter(*at)?.id))
                 .collect(),
             ..reported
@@ -167,6 +169,7 @@ impl World {
             Step::ReleaseTemplate => self.released = self.values.template,
             // The invariants must hold without the disruption budget.
             Step::Delete(at) | Step::Evict(at) => {
+                self.check_spread(at);
                 self.check_stop(at);
                 self.pods.get_mut(&at).unwrap().is_terminating = true;
             }
@@ -185,6 +188,24 @@ impl World {
             change(&mut cluster);
             self.commit(cluster);
         }
+    }
+
+    /// A broken template must not reach a second voter, whatever else has failed. A recovery stops all pods on an order.
+    fn check_spread(&self, at: usize) {
+        let Some(record) = self.record.as_ref().filter(|it| it.recovery.is_none()) else {
+            return;
+        };
+        let has_it = |at: &usize| {
+            self.pods
+                .get(at)
+                .is_some_and(|it| it.template == self.released)
+        };
+        let has_failed =
+            self.released.is_broken && record.voters.range(..self.values.members).any(has_it);
+        assert!(
+            !has_failed || has_it(&at) || at >= self.values.members,
+            "a broken template spreads to etcd-{at}"
+        );
     }
 
     fn check_stop(&mut self, at: usize) {

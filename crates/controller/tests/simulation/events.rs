@@ -103,7 +103,10 @@ impl World {
             self.upgrade(|it| (it.members, it.recovery) = (1, None));
         }
         if self.fails(2) {
-            self.controller = Controller::default();
+            // Otherwise the process runs, and the API server refuses its requests.
+            if self.fails(50) {
+                self.controller = Controller::default();
+            }
             self.controller_down_until = self.now + self.below(25) as u64;
             self.note(format!(
                 "the controller is down until {}",
@@ -268,6 +271,7 @@ impl World {
         } else if let Some(at) = self
             .pod_with_foreign_volume()
             .or(self.advised("delete the claim data-etcd-"))
+            .or(self.advised("the other pods wait until etcd-"))
         {
             self.delete_claim(at);
         } else if let Some(cluster) = self.serving() {

@@ -29,6 +29,10 @@ pub(crate) enum Hindrance {
     )]
     RolledBack(String),
     #[error(
+        "this volume was restored, and the member {0:x} may have a newer log, so this member does not lead"
+    )]
+    Restored(MemberId),
+    #[error(
         "the member at {0} belongs to a second cluster with the ID of this one, and has a leader"
     )]
     Twin(String),
@@ -121,7 +125,7 @@ impl Hindrance {
             Hindrance::Misplaced { why, .. } => {
                 matches!(why, Unmoved::Occupied | Unmoved::OtherToken(_))
             }
-            other => matches!(other, Hindrance::Abandoned(_)),
+            other => matches!(other, Hindrance::Abandoned(_) | Hindrance::Restored(_)),
         }
     }
 
@@ -138,6 +142,9 @@ impl Hindrance {
             }
             Hindrance::RolledBack(_) => {
                 "Start the other members, or mount the current volume of this member. If the later data is lost, run etcdutl trust with the data directory and the peer URL of this member; see docs/recover/copies.md"
+            }
+            Hindrance::Restored(_) => {
+                "Start that member. If its volume is lost, start it with an empty one, or run etcdutl trust with the data directory and the peer URL of this member; see docs/recover/kubernetes-copies.md"
             }
             Hindrance::Twin(_) => {
                 "This member ignores that cluster. Find out which of the two is the copy, and stop it; see docs/recover/copies.md"

@@ -23,6 +23,7 @@ pub mod moves;
 pub mod newcomer;
 pub(crate) mod process;
 pub mod replacement;
+mod restored;
 pub mod rollback;
 pub mod search;
 pub mod sight;

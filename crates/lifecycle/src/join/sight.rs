@@ -106,6 +106,12 @@ impl<'a> Sight<'a> {
             })
     }
 
+    /// Whether the process at the listed address of this ID states that it has no log.
+    pub(super) fn lacks_log(&self, id: MemberId) -> bool {
+        let mut urls = self.own.standing.place(id).into_iter().flatten();
+        urls.any(|url| self.answers.get(url).is_some_and(Answer::lacks_log))
+    }
+
     /// The URLs of a mover that cannot run until it is listed, because only then does it get a database for its damaged one.
     pub(super) fn damaged_mover(&self, id: MemberId) -> Option<&'a Vec<String>> {
         let own = &self.own.standing;

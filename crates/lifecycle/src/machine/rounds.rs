@@ -207,6 +207,7 @@ impl Machine {
             .listens_until
             .take_if(|end| seen.has_leader() || heard_until >= *end);
         self.note_orders(seen, &answers);
+        self.record.is_restored &= sight.voter_with_newer_log().is_some();
         self.run.hindrance = self.hindrance(seen, &sight, &found.answers);
         let (run, timeout) = (&mut self.run, self.settings.election_timeout);
         let has_all_answers = seen.with_applied_facts(&answers, run.goal, |facts| {
@@ -309,6 +310,7 @@ impl Machine {
             record.excused = record.excused.max(self.run.testimony.generation);
             (record.replaced_at, record.outgrown_at) = (None, None);
             record.standing.copies.clear();
+            record.is_restored = false;
         } else if others.any(|it| it.urls.contains(&url) && it.running.is_led()) {
             record.trusted = Some(url);
         } else {
@@ -328,6 +330,10 @@ impl Machine {
             .or(record.outgrown_at.clone().map(Hindrance::Outgrown))
             .or_else(|| Hindrance::of(sight, &record.joiners))
             .or(self.rolled_back_at(seen).map(Hindrance::RolledBack))
+            .or(sight
+                .voter_with_newer_log()
+                .filter(|_| record.is_restored)
+                .map(Hindrance::Restored))
             .or(recovered_at(record.cluster_id, all)
                 .cloned()
                 .map(Hindrance::Recovered))

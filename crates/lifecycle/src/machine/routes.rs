@@ -30,6 +30,7 @@ impl Machine {
     /// Takes what the member's own log has told it.
     pub(super) fn follow_log(&mut self, seen: &Observation) {
         self.record.owner = Some(seen.identity);
+        self.record.is_restored &= seen.settled_leader().is_none();
         self.note_listing(self.listing(seen.id(), &seen.cluster, seen.applied.1));
         let (standing, own_urls) = (&mut self.record.standing, &self.settings.peer_urls);
         let has_arrived = standing
@@ -183,7 +184,11 @@ impl Machine {
             gate.joins = true;
             gate.joiners.clone_from(&self.record.joiners);
             gate.is_closed = self.stays_out() || self.has_unstored_agreement();
-            gate.is_held = gate.is_closed || is_mover || listens || self.is_rolled_back(applied);
+            gate.is_held = gate.is_closed
+                || is_mover
+                || listens
+                || self.record.is_restored
+                || self.is_rolled_back(applied);
             gate.excused = self.record.excused;
             gate.testified = self.run.testimony.generation;
             let recorded =

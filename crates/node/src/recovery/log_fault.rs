@@ -2,11 +2,10 @@
 
 use std::path::Path;
 
+use ferrite_datadir::fault_marker::ONLY_COPY;
 use ferrite_proto::MemberId;
 use ferrite_raft::Error as RaftError;
 
-/// The words in a marker which say that the data directory may hold the only copy of acknowledged writes.
-const ONLY_COPY: &str = "other members have lost acknowledged writes";
 /// The reason in the marker of a member with `--join` whose ID was removed.
 const REMOVED: &str = "its ID was removed from the cluster";
 
@@ -51,8 +50,9 @@ pub fn explain(fault: &RaftError, member_id: MemberId, data_dir: &Path) -> Strin
         RaftError::CommittedConflict { index, .. } => format!(
             "entry {index} is committed in the log of this member, and the cluster has another entry in its \
              place: {ONLY_COPY}, which may be in {dir} only. Keep a copy of it; \
-             then either rebuild the cluster from it (--force-new-cluster), or accept the loss and replace this \
+             then either rebuild the cluster from it (etcdutl recover), or accept the loss and replace this \
              member: etcdctl member remove {member_id:x}, delete the data directory, etcdctl member add. \
+             With the Helm chart, follow docs/recover/kubernetes-copies.md instead. \
              {after_restore}"
         ),
         other => other.to_string(),

@@ -1,17 +1,22 @@
 //! Reads and changes single objects of the pod's namespace, with the token of its service account.
+//!
+//! The crate `kube` renews tokens and obeys `Retry-After` too. But by default it also repeats evictions, whose facts are outdated by then.
+//! Its watches would not replace the rounds, which must ask the members. It would add 25 crates to each build.
 
 use std::time::Duration;
 
 use ferrite_cli::environment::variable;
 use ferrite_client::tls::{ClientTls, TlsInfo};
-use ferrite_peer::HttpClient;
+use ferrite_peer::{HttpClient, HttpReply};
 use http::{Method, StatusCode};
 use serde_json::Value;
 
 use super::error::{ChartError, Result};
+use super::throttle::Throttle;
 use crate::takeover::dialer;
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+/// Time limit for a response, and for the pauses before it that the server asks for.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest response, in bytes. Kubernetes stores no larger object.
 pub const RESPONSE_BYTES_MAX: usize = 4 << 20;
@@ -22,8 +27,10 @@ pub struct Resource(&'static str, &'static str);
 
 pub const CLAIMS: Resource = Resource("api/v1", "persistentvolumeclaims");
 pub const CONFIG_MAPS: Resource = Resource("api/v1", "configmaps");
+pub const DEPLOYMENTS: Resource = Resource("apis/apps/v1", "deployments");
 pub const ENDPOINT_SLICES: Resource = Resource("apis/discovery.k8s.io/v1", "endpointslices");
 pub const PODS: Resource = Resource("api/v1", "pods");
+pub const REPLICA_SETS: Resource = Resource("apis/apps/v1", "replicasets");
 pub const STATEFUL_SETS: Resource = Resource("apis/apps/v1", "statefulsets");
 
 /// A client of the API server.
@@ -31,6 +38,7 @@ pub struct Api {
     client: HttpClient,
     url: String,
     pub namespace: String,
+    throttle: Throttle,
 }
 
 fn account_file(name: &str) -> Result<String> {
@@ -68,6 +76,7 @@ impl Api {
         };
         Ok(Api {
             namespace: account_file("namespace")?,
+            throttle: Throttle::default(),
             client: HttpClient::new(
                 &dialer(ClientTls::new(&tls, &[])?),
                 TIMEOUT,
@@ -92,10 +101,33 @@ impl Api {
     pub async fn send(
         &self,
         method: Method,
-        Resource(group, plural): Resource,
+        resource: Resource,
         suffix: &str,
         body: &Value,
     ) -> Result<Value> {
+        let request = async || self.request(method.clone(), resource, suffix, body).await;
+        object_of(&self.throttle.send(TIMEOUT, request).await?)
+    }
+
+    /// The same for a request that must not take effect later than it was decided.
+    pub async fn send_at_once(
+        &self,
+        method: Method,
+        resource: Resource,
+        suffix: &str,
+        body: &Value,
+    ) -> Result<Value> {
+        let request = async || self.request(method.clone(), resource, suffix, body).await;
+        object_of(&self.throttle.send(Duration::ZERO, request).await?)
+    }
+
+    async fn request(
+        &self,
+        method: Method,
+        Resource(group, plural): Resource,
+        suffix: &str,
+        body: &Value,
+    ) -> Result<HttpReply> {
         // The kubelet renews the token.
         let token = format!("Bearer {}", account_file("token")?);
         let form = if method == Method::PATCH {
@@ -118,15 +150,17 @@ impl Api {
             .client
             .request(&self.url, method, &path, &headers, body.into())
             .await;
-        let reply = reply
-            .map_err(|error| ChartError::Unreachable("the API server of Kubernetes", error))?;
-        let object = serde_json::from_slice::<Value>(&reply.body);
-        match reply.status.is_success() {
-            true => Ok(object?),
-            false => Err(ChartError::Refused(
-                reply.status,
-                text(&object.unwrap_or_default()["message"]).to_owned(),
-            )),
-        }
+        reply.map_err(|error| ChartError::Unreachable("the API server of Kubernetes", error))
+    }
+}
+
+fn object_of(reply: &HttpReply) -> Result<Value> {
+    let object = serde_json::from_slice::<Value>(&reply.body);
+    match reply.status.is_success() {
+        true => Ok(object?),
+        false => Err(ChartError::Refused(
+            reply.status,
+            text(&object.unwrap_or_default()["message"]).to_owned(),
+        )),
     }
 }

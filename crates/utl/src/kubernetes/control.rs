@@ -6,17 +6,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use ferrite_cli::environment::variable;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_controller::{Controller, RecoveryOrder, Settings, Step};
 use ferrite_net::{ListenOptions, http1};
 use http::{Response, StatusCode};
 use serde_json::Value;
 
-use super::api::STATEFUL_SETS;
+use super::api::{DEPLOYMENTS, REPLICA_SETS, STATEFUL_SETS, items};
 use super::error::{ChartError, Result};
 use super::observe::Objects;
 use super::release::{METRICS_PORT, Release};
-use super::{PAUSE, StatusLog, steps};
+use super::{PAUSE, StatusLog, addresses, steps};
 
 /// The time between rounds while neither the stateful set nor the status changes. A round makes about 20 requests.
 const QUIET_PAUSE: Duration = Duration::from_secs(10);
@@ -62,11 +63,14 @@ pub async fn run(release: &Release, values: &ParsedFlags) -> Result<()> {
         next_at: began,
     };
     loop {
-        let status = rounds.poll().await.unwrap_or_else(|error| {
-            // The cluster may recover unobserved.
-            rounds.controller = Controller::default();
-            vec![error.to_string()]
-        });
+        let status = match rounds.poll().await {
+            Ok(status) => status,
+            Err(error) => {
+                let status = vec![error.to_string()];
+                let _repeated_after_next_poll = rounds.store_failure(&status).await;
+                status
+            }
+        };
         is_settled.store(status.iter().any(|it| it == SETTLED), Ordering::Relaxed);
         log.set(status);
         tokio::time::sleep(PAUSE).await;
@@ -101,7 +105,7 @@ impl Rounds<'_> {
             .unwrap_or_default();
         // Helm changes the controller and the stateful set one after the other.
         if set["metadata"]["annotations"]["ferrite/values"] != self.values.text("values-digest") {
-            return Err(ChartError::OtherRevision);
+            return Err(ChartError::OtherRevision(self.release.name.clone()));
         }
         if set["status"]["observedGeneration"] != set["metadata"]["generation"] {
             return Ok(vec![
@@ -119,11 +123,53 @@ impl Rounds<'_> {
         Ok(self.last.1.clone())
     }
 
+    /// Replaces a status that this controller cannot keep current.
+    async fn store_failure(&mut self, status: &[String]) -> Result<()> {
+        if self.last.1 == status && Instant::now() < self.next_at {
+            return Ok(());
+        }
+        let state = self.release.state().await?;
+        if let Some(record) = state
+            .record
+            .as_ref()
+            .filter(|_| !state.has_other_author(&self.last.1))
+        {
+            self.release.store(&state, record, status).await?;
+        }
+        (self.last, self.next_at) = ((Value::Null, status.to_vec()), Instant::now() + QUIET_PAUSE);
+        Ok(())
+    }
+
+    /// Whether the deployment has another image than this pod. An edit of a rendered manifest does not change the digest of the values.
+    async fn has_outdated_image(&self) -> Result<bool> {
+        let Some(hash) = variable("POD_TEMPLATE_HASH") else {
+            return Ok(false);
+        };
+        // The pod itself may have an image that a webhook has rewritten.
+        let image = async |resource, name: &str| match self.release.api.get(resource, name).await {
+            // An administrator may have created the role for an earlier chart.
+            Err(ChartError::Refused(StatusCode::FORBIDDEN, _)) => Ok(None),
+            other => other.map(|object| {
+                let own = items(&object.as_ref()?["spec"]["template"]["spec"]["containers"])
+                    .find(|it| it["name"] == "controller")?;
+                Some(own["image"].clone())
+            }),
+        };
+        let name = format!("{}-controller", self.release.name);
+        let own = image(REPLICA_SETS, &format!("{name}-{hash}")).await?;
+        Ok(own
+            .zip(image(DEPLOYMENTS, &name).await?)
+            .is_some_and(|(own, newest)| own != newest))
+    }
+
     async fn round(&mut self, set: Value) -> Result<Vec<String>> {
         let release = self.release;
+        if self.has_outdated_image().await? {
+            return Err(ChartError::OtherRevision(release.name.clone()));
+        }
         let state = release.state().await?;
         let objects = Objects::read(release, set).await?;
-        steps::publish_addresses(release, &objects).await;
+        let _repeated_in_next_round = addresses::publish(release, &objects.pods).await;
         let facts = objects
             .facts(release, &self.settings, &self.values.text("leader-zone"))
             .await?;

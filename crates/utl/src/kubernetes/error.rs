@@ -30,10 +30,16 @@ pub enum ChartError {
     NoRoom(u64),
     #[error("the member has not left the cluster, so the controller takes over: {0}")]
     StillMember(String),
+    #[error("the API server of Kubernetes has asked for a pause")]
+    Throttled,
     #[error(
-        "this controller is idle: the stateful set is missing, or belongs to another revision of the release"
+        "this controller is idle: the stateful set is missing, or belongs to another revision of the release. If this lasts, the new controller does not run: kubectl get pods -l app={0}-controller"
     )]
-    OtherRevision,
+    OtherRevision(String),
+    #[error(
+        "{0}. To run the pod without the controller, upgrade the release with --set members={1}"
+    )]
+    NoStandIn(String, usize),
     #[error("the pod is terminating")]
     Terminated,
     #[error("{}", .0.message)]

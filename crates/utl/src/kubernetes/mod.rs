@@ -1,5 +1,6 @@
 //! `kubernetes`: the commands that the pods of the Helm chart run. The crate `ferrite-controller` makes their decisions.
 
+mod addresses;
 mod api;
 mod control;
 mod error;
@@ -9,8 +10,11 @@ mod observe;
 mod prepare;
 mod release;
 mod restore;
+mod restored_volume;
 mod snapshots;
+mod state;
 mod steps;
+mod throttle;
 mod transfer;
 
 use std::time::Duration;

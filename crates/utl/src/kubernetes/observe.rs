@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 use ferrite_controller::{Facts, Pod, Settings, Stage};
+use ferrite_datadir::fault_marker::ONLY_COPY;
 use ferrite_lifecycle::orders::SIZES;
 use ferrite_membership::id::parse_id;
 use ferrite_proto::MemberId;
@@ -45,10 +46,16 @@ async fn by_ordinal(
         .collect())
 }
 
+/// The pods of a release, by ordinal.
+pub async fn read_pods(release: &Release) -> Result<BTreeMap<usize, Value>> {
+    let mut pods = by_ordinal(release, PODS, Release::pod).await?;
+    pods.retain(|_, it| it["metadata"]["labels"]["app"] == *release.name);
+    Ok(pods)
+}
+
 impl Objects {
     pub async fn read(release: &Release, set: Value) -> Result<Objects> {
-        let mut pods = by_ordinal(release, PODS, Release::pod).await?;
-        pods.retain(|_, it| it["metadata"]["labels"]["app"] == *release.name);
+        let pods = read_pods(release).await?;
         let mut claims = by_ordinal(release, CLAIMS, Release::claim).await?;
         claims.retain(|_, it| !is_terminating(it) && it["spec"]["volumeName"].is_string());
         Ok(Objects { set, pods, claims })
@@ -126,6 +133,12 @@ fn reported(object: &Value, newest_revision: &Value) -> Pod {
     let exit_code = ["state", "lastState"]
         .into_iter()
         .find_map(|it| init[it]["terminated"]["exitCode"].as_i64());
+    let last_end = [&member["state"], &member["lastState"]]
+        .into_iter()
+        .find_map(|it| it.get("terminated"));
+    let last_words = last_end
+        .filter(|_| member["state"]["running"].is_null())
+        .map(|it| text(&it["message"]));
     let reasons = [
         &init["state"]["waiting"]["reason"],
         &member["state"]["waiting"]["reason"],
@@ -143,13 +156,25 @@ fn reported(object: &Value, newest_revision: &Value) -> Pod {
             None | Some(0) => Stage::Stopped,
             Some(_) => Stage::PreparationFailed,
         },
+        has_crashed: last_words.is_some(),
         is_ready: find("conditions", "type", "Ready")["status"] == "True",
         reason: reasons
             .into_iter()
             .find_map(Value::as_str)
             .unwrap_or_default()
-            .to_owned(),
+            .to_owned()
+            + last_words.map_or("", advice_after_crash),
         ..Pod::default()
+    }
+}
+
+/// What the status adds for a member that has ended with this end of its log.
+fn advice_after_crash(log: &str) -> &'static str {
+    match log.contains(ONLY_COPY) {
+        true => {
+            ": its volume has writes that the other members lack, as after a restore of volumes with different ages. To give those writes up, delete its claim and the pod. To keep them, see docs/recover/kubernetes-copies.md"
+        }
+        false => "",
     }
 }
 

@@ -16,7 +16,7 @@ use ferrite_wal::Wal;
 use super::error::Result;
 use super::release::{PEER_PORT, Release};
 use super::transfer::Receiver;
-use super::{StatusLog, etcdutl};
+use super::{StatusLog, addresses, etcdutl, restored_volume};
 use crate::error::Error;
 
 pub async fn run(release: &Release, values: &ParsedFlags) -> Result<()> {
@@ -24,6 +24,28 @@ pub async fn run(release: &Release, values: &ParsedFlags) -> Result<()> {
         release.own_ordinal()?,
         PathBuf::from(values.text("volume")).join("data"),
     );
+    let ((), claim, outcome) = tokio::join!(
+        addresses::announce(release, ordinal),
+        restored_volume::claim_uid(release, ordinal),
+        follow_record(release, values, ordinal, data.clone())
+    );
+    outcome?;
+    // A member must start on a full volume too.
+    if let Err(error) = restored_volume::check(&data, claim) {
+        log::warn(
+            &format!("cannot record the origin of this volume: {error}"),
+            &[],
+        );
+    }
+    Ok(())
+}
+
+async fn follow_record(
+    release: &Release,
+    values: &ParsedFlags,
+    ordinal: usize,
+    data: PathBuf,
+) -> Result<()> {
     let (mut log, mut receiver) = (StatusLog::default(), None);
     // The kubelet has read the record too. So a pod that cannot reach the API server still starts.
     let mut copy =
@@ -53,6 +75,11 @@ pub async fn run(release: &Release, values: &ParsedFlags) -> Result<()> {
                 return etcdutl([
                     "recover".to_owned(),
                     format!("--data-dir={}", data.display()),
+                    // The volume may be from another namespace.
+                    format!(
+                        "--initial-advertise-peer-urls={}",
+                        release.url(ordinal, PEER_PORT)
+                    ),
                 ])
                 .await;
             }

@@ -1,4 +1,4 @@
-//! The names, ports and certificates that the chart gives a release, and the config map with its record.
+//! The names, ports and certificates that the chart gives a release.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -6,7 +6,6 @@ use std::time::Duration;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_client::Client;
 use ferrite_client::tls::{ClientTls, TlsInfo};
-use ferrite_controller::Record;
 use ferrite_peer::{Dialer, HttpClient};
 use http::Method;
 use serde_json::{Value, json};
@@ -31,13 +30,6 @@ pub struct Release {
     /// The name of the stateful set.
     pub name: String,
     pki: String,
-}
-
-/// The config map of the controller.
-#[derive(Default)]
-pub struct State {
-    pub record: Option<Record>,
-    object: Value,
 }
 
 /// The number of pods that a stateful set asks for.
@@ -154,44 +146,5 @@ impl Release {
                 &Value::Null,
             )
             .await
-    }
-
-    pub async fn state(&self) -> Result<State> {
-        let Some(object) = self
-            .api
-            .get(CONFIG_MAPS, &format!("{}-state", self.name))
-            .await?
-        else {
-            return Ok(State::default());
-        };
-        Ok(State {
-            record: Some(serde_json::from_str(text(&object["data"]["record"]))?),
-            object,
-        })
-    }
-
-    /// Replaces the state, unless it has changed since `old` was read.
-    pub async fn store(&self, old: &State, record: &Record, status: &[String]) -> Result<()> {
-        let (name, data) = (
-            format!("{}-state", self.name),
-            json!({"record": serde_json::to_string(record)?, "status": status.join("\n") + "\n"}),
-        );
-        let mut metadata = json!({"name": name, "labels": {"app": self.name}, "resourceVersion": old.object["metadata"]["resourceVersion"]});
-        // `helm uninstall --cascade=orphan` leaves a record without an owner.
-        let lacks_owner = old.object["metadata"]["ownerReferences"].is_null();
-        if lacks_owner {
-            metadata["ownerReferences"] = owner_references(&self.anchor().await?);
-        }
-        let object = json!({"metadata": metadata, "data": data});
-        if old.record.is_none() {
-            self.api
-                .send(Method::POST, CONFIG_MAPS, "", &object)
-                .await?;
-        } else if lacks_owner || old.object["data"] != data {
-            self.api
-                .send(Method::PATCH, CONFIG_MAPS, &format!("/{name}"), &object)
-                .await?;
-        }
-        Ok(())
     }
 }

@@ -4,44 +4,14 @@ use bytes::Bytes;
 use ferrite_client::ferritepb::{AdmitRequest, ResizeRequest};
 use ferrite_client::pb::MoveLeaderRequest;
 use ferrite_controller::Step;
-use futures_util::future::join_all;
-use http::Method;
+use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::api::{PODS, STATEFUL_SETS, is_terminating, items};
+use super::api::{PODS, STATEFUL_SETS, items};
 use super::error::{ChartError, Result};
 use super::leave;
 use super::observe::{Objects, REVISION_LABEL};
 use super::release::{CLIENT_PORT, Release, address, owner_references};
-
-/// The annotation that a pod mounts as its `--peer-hosts-file`. The kubelet writes it at once, unlike a config map.
-const HOSTS_ANNOTATION: &str = "ferrite/hosts";
-
-/// Tells each pod the addresses of the others.
-pub async fn publish_addresses(release: &Release, objects: &Objects) {
-    let lines = objects
-        .pods
-        .iter()
-        .filter_map(|(at, it)| Some(format!("{} {}\n", address(it)?, release.host(*at))));
-    let hosts: String = lines.collect();
-    let patch = &json!({"metadata": {"annotations": {HOSTS_ANNOTATION: hosts}}});
-    let outdated = objects.pods.iter().filter(|(_, it)| {
-        !is_terminating(it) && it["metadata"]["annotations"][HOSTS_ANNOTATION] != hosts
-    });
-    // After a failure, the pod uses DNS until the next round.
-    join_all(outdated.map(|(at, _)| async move {
-        release
-            .api
-            .send(
-                Method::PATCH,
-                PODS,
-                &format!("/{}", release.pod(*at)),
-                patch,
-            )
-            .await
-    }))
-    .await;
-}
 
 /// A step in words.
 pub fn describe(release: &Release, step: &Step) -> String {
@@ -81,7 +51,7 @@ pub async fn execute(release: &Release, objects: &Objects, step: &Step) -> Resul
             .await?;
         }
         Step::Delete(at) => drop(
-            api.send(
+            api.send_at_once(
                 Method::DELETE,
                 PODS,
                 &format!("/{}", release.pod(*at)),
@@ -92,18 +62,18 @@ pub async fn execute(release: &Release, objects: &Objects, step: &Step) -> Resul
         Step::Evict(at) => {
             let name = release.pod(*at);
             let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}, "deleteOptions": same_pod(at)});
-            api.send(Method::POST, PODS, &format!("/{name}/eviction"), &eviction)
+            api.send_at_once(Method::POST, PODS, &format!("/{name}/eviction"), &eviction)
                 .await?;
         }
-        Step::StandIn(at) => drop(
-            api.send(
-                Method::POST,
-                PODS,
-                "",
-                &stand_in(release, &objects.set, &release.anchor().await?, *at),
-            )
-            .await?,
-        ),
+        Step::StandIn(at) => {
+            let pod = stand_in(release, &objects.set, &release.anchor().await?, *at);
+            match api.send(Method::POST, PODS, "", &pod).await {
+                Err(ChartError::Refused(StatusCode::FORBIDDEN, reason)) => {
+                    return Err(ChartError::NoStandIn(reason, at + 1));
+                }
+                other => drop(other?),
+            }
+        }
         Step::Init => init(release, objects).await?,
         Step::Resize(voters) => drop(
             release
@@ -165,6 +135,8 @@ fn stand_in(release: &Release, set: &Value, owner: &Value, at: usize) -> Value {
     metadata["name"] = release.pod(at).into();
     metadata["ownerReferences"] = owner_references(owner);
     metadata["labels"][REVISION_LABEL] = set["status"]["updateRevision"].clone();
+    metadata["labels"]["statefulset.kubernetes.io/pod-name"] = release.pod(at).into();
+    metadata["labels"]["apps.kubernetes.io/pod-index"] = at.to_string().into();
     let spec = &mut pod["spec"];
     spec["hostname"] = release.pod(at).into();
     spec["subdomain"] = set["spec"]["serviceName"].clone();

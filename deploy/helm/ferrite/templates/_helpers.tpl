@@ -39,11 +39,24 @@ labels:
   {{- merge $own (include "ferrite.sharedLabels" . | fromYaml) ($root.Values.commonLabels | default dict) | toYaml | nindent 2 }}
 {{- end }}
 
-{{/* The same for a pod. It has no version, because a new label replaces the pod. */}}
-{{- define "ferrite.podLabels" -}}
+{{/* The labels and annotations of a pod. It has no version, because a new label replaces the pod. */}}
+{{- define "ferrite.podMetadata" -}}
 {{- $values := (first .).Values -}}
+{{- $kinds := dict "member" $values "controller" $values.controller "backup" $values.backup -}}
+{{- $own := ternary (get $kinds (last .)) $values.jobs (hasKey $kinds (last .)) | default dict -}}
+{{- $annotations := deepCopy ($own.podAnnotations | default dict) -}}
+{{- with get (dict "member" "2381" "backup" "2389") (last .) -}}
+{{- $_ := merge $annotations (dict "prometheus.io/scrape" "true" "prometheus.io/port" .) -}}
+{{- end -}}
+{{- if eq (last .) "member" -}}
+{{- $_ := merge $annotations (dict "kubectl.kubernetes.io/default-container" "etcd") -}}
+{{- end -}}
 labels:
-  {{- merge (include "ferrite.sharedLabels" . | fromYaml) ($values.podLabels | default dict) ($values.commonLabels | default dict) | toYaml | nindent 2 }}
+  {{- merge (include "ferrite.sharedLabels" . | fromYaml) ($own.podLabels | default dict) ($values.podLabels | default dict) ($values.commonLabels | default dict) | toYaml | nindent 2 }}
+{{- with $annotations }}
+annotations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
 {{- end }}
 
 {{/* A subcommand of `etcdutl kubernetes`. Takes the context and its name. */}}
@@ -197,14 +210,14 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $app }}-{{ print (include "ferrite.podLabels" $labels) (last .) | sha256sum | trunc 8 }}
+  name: {{ $app }}-{{ print (include "ferrite.podMetadata" $labels) (last .) | sha256sum | trunc 8 }}
   {{- include "ferrite.labels" $labels | nindent 2 }}
 spec:
   # At this limit, Kubernetes would delete the pod with its log.
   backoffLimit: 1000
   template:
     metadata:
-      {{- include "ferrite.podLabels" $labels | nindent 6 }}
+      {{- include "ferrite.podMetadata" $labels | nindent 6 }}
     spec:
       {{- last . | nindent 6 }}
 {{- end }}
@@ -228,7 +241,7 @@ spec:
   ttlSecondsAfterFinished: 60
   template:
     metadata:
-      {{- include "ferrite.podLabels" (list . (printf "%s-%s" $name $step) $step) | nindent 6 }}
+      {{- include "ferrite.podMetadata" (list . (printf "%s-%s" $name $step) $step) | nindent 6 }}
     spec:
       {{- include "ferrite.pod" . | nindent 6 }}
       automountServiceAccountToken: false

@@ -10,6 +10,14 @@ WARNING: no backup is made, because backup.enabled is not set.
 WARNING: nothing is restored, because restore.enabled is not set.
 {{- end }}
 {{- end }}
+{{- range concat (.Values.extraArgs | default list) (.Values.extraEnv | default list) }}
+{{- if and (regexMatch "(?i)initial.cluster.token" (toJson .)) (not (contains "$(NAMESPACE)" (toJson .))) }}
+WARNING: the cluster token lacks $(NAMESPACE), so a copy of this namespace can take the place of a member.
+{{- end }}
+{{- end }}
+{{- if and (contains "/" .Values.image.repository) (not .Values.image.pullSecrets) (not (lookup "v1" "ServiceAccount" .Release.Namespace "default")) }}
+WARNING: the chart cannot read the pull secrets of the default service account. If the image needs one, set image.pullSecrets.
+{{- end }}
 {{- $two := mul 2 (int64 .Values.quotaBytes) }}
 {{- if lt (include "ferrite.bytes" .Values.storage.size | int64) $two }}
 WARNING: storage.size={{ .Values.storage.size }} is less than twice quotaBytes, so the volume can fill before the quota is reached.

@@ -33,9 +33,10 @@ metadata:
   {{- include "ferrite.labels" (list $ $name $role) | nindent 2 }}
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote $name }}], verbs: [get]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [{{ join ", " $claims }}], verbs: [get]}
   {{- if eq $role "member" }}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-state], verbs: [get]}
-  - {apiGroups: [""], resources: [pods], resourceNames: [{{ $name }}-0], verbs: [get]}
+  - {apiGroups: [""], resources: [pods], resourceNames: [{{ join ", " $pods }}], verbs: [get, patch]}
   {{- else }}
   {{- if ne (toString $.Values.updateStrategy) "OnDelete" }}
   - {apiGroups: [apps], resources: [statefulsets/status], resourceNames: [{{ quote $name }}], verbs: [patch]}
@@ -43,10 +44,15 @@ rules:
   - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-size, {{ $name }}-state], verbs: [get, patch]}
   # Some clusters demand this right for setting the owner.
   - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-state], verbs: [delete]}
-  - {apiGroups: [""], resources: [configmaps, pods], verbs: [create]}
+  - {apiGroups: [""], resources: [configmaps], verbs: [create]}
+  {{- if dig "createPods" true ($.Values.controller | default dict) }}
+  - {apiGroups: [""], resources: [pods], verbs: [create]}
+  {{- end }}
   - {apiGroups: [""], resources: [pods], resourceNames: [{{ join ", " $pods }}], verbs: [get, patch, delete]}
   - {apiGroups: [""], resources: [pods/eviction], resourceNames: [{{ join ", " $pods }}], verbs: [create]}
-  - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [{{ join ", " $claims }}], verbs: [get]}
+  - {apiGroups: [apps], resources: [deployments], resourceNames: [{{ $name }}-controller], verbs: [get]}
+  # The name of its own replica set is not known in advance.
+  - {apiGroups: [apps], resources: [replicasets], verbs: [get]}
   {{- if $.Values.leaderZone }}
   - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list]}
   {{- end }}

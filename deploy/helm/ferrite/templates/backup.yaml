@@ -17,10 +17,7 @@ spec:
       app: {{ $name }}
   template:
     metadata:
-      {{- include "ferrite.podLabels" (list . $name "backup") | nindent 6 }}
-      annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "2389"
+      {{- include "ferrite.podMetadata" (list . $name "backup") | nindent 6 }}
     spec:
       {{- include "ferrite.pod" . | nindent 6 }}
       automountServiceAccountToken: false
@@ -30,6 +27,33 @@ spec:
       {{- end }}
       # Before it stops, the backup saves the last changes.
       terminationGracePeriodSeconds: 60
+      {{- with $backup.place }}
+      # A copy of the namespace must not write to the backup of the cluster from which it was made.
+      initContainers:
+        - name: check-namespace
+          {{- include "ferrite.container" $ | nindent 10 }}
+          command:
+            - /bin/sh
+            - -ec
+            - |
+              file=/var/lib/etcd-backup/namespace-{{ sha256sum . | trunc 16 }}
+              [ -s "$file" ] || echo "${INSTALLED_IN:-$NAMESPACE}" >"$file"
+              read -r owner <"$file"
+              [ "$owner" != "$NAMESPACE" ] || exit 0
+              echo "backup.place belongs to the namespace $owner. Set another place; see docs/recover/kubernetes-copies.md"
+              exit 1
+          env:
+            {{- include "ferrite.identityVariables" $ | nindent 12 }}
+            {{- /* A manifest that is only rendered may be applied to any namespace. */}}
+            {{- if lookup "v1" "ServiceAccount" $.Release.Namespace "default" }}
+            - {name: INSTALLED_IN, value: {{ quote $.Release.Namespace }}}
+            {{- end }}
+          resources:
+            {{- toYaml $backup.resources | nindent 12 }}
+          volumeMounts:
+            - name: backups
+              mountPath: /var/lib/etcd-backup
+      {{- end }}
       containers:
         - name: backup
           {{- include "ferrite.container" . | nindent 10 }}

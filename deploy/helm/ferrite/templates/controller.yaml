@@ -19,7 +19,7 @@ spec:
       app: {{ $app }}
   template:
     metadata:
-      {{- include "ferrite.podLabels" (list . $app "controller") | nindent 6 }}
+      {{- include "ferrite.podMetadata" (list . $app "controller") | nindent 6 }}
     spec:
       {{- include "ferrite.pod" . | nindent 6 }}
       serviceAccountName: {{ $app }}
@@ -46,6 +46,10 @@ spec:
             {{- end }}
           env:
             {{- include "ferrite.clientVariables" (list . $name) | nindent 12 }}
+            - name: POD_TEMPLATE_HASH
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['pod-template-hash']
           readinessProbe:
             httpGet:
               path: /readyz

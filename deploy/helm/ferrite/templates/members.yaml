@@ -46,9 +46,7 @@ spec:
       app: {{ $name }}
   template:
     metadata:
-      {{- include "ferrite.podLabels" (list . $name "member") | nindent 6 }}
-      annotations:
-        {{- merge (dict) .Values.podAnnotations (dict "prometheus.io/scrape" "true" "prometheus.io/port" "2381" "kubectl.kubernetes.io/default-container" "etcd") | toYaml | nindent 8 }}
+      {{- include "ferrite.podMetadata" (list . $name "member") | nindent 6 }}
     spec:
       {{- include "ferrite.pod" . | nindent 6 }}
       {{- with .Values.priorityClass.name }}
@@ -74,7 +72,7 @@ spec:
           labelSelector:
             matchLabels:
               app: {{ $name }}
-      # Executes a restore or a recovery, and keeps the data of a replaced cluster from running.
+      # Announces the address, executes a restore or a recovery, and keeps the data of a replaced cluster from running.
       initContainers:
         - name: prepare
           {{- include "ferrite.container" . | nindent 10 }}
@@ -168,6 +166,8 @@ spec:
           envFrom:
             {{- toYaml . | nindent 12 }}
           {{- end }}
+          # The controller reads the reason for a crash there.
+          terminationMessagePolicy: FallbackToLogsOnError
           # Kubernetes stops all surplus pods at once, so their members leave the cluster first.
           lifecycle:
             preStop:
@@ -222,7 +222,7 @@ spec:
         {{- if .Values.tls.enabled }}
         {{- include "ferrite.pkiVolume" (list . "member" "root") | nindent 8 }}
         {{- end }}
-        # The controller writes the addresses of the pods here, because DNS keeps old ones in its cache.
+        # Each new pod and the controller write the addresses of the pods here, because DNS keeps old ones in its cache.
         - name: peers
           downwardAPI:
             items:

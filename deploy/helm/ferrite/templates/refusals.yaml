@@ -53,15 +53,22 @@
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
 {{- $scheme := include "ferrite.scheme" $ -}}
 {{- $pod := .spec.template.spec -}}
-{{- $flags := join " " (first $pod.containers).args -}}
-{{- if not (contains (printf "--listen-peer-urls=%s://" $scheme) $flags) -}}
+{{- /* Other tools may have added containers. */ -}}
+{{- $own := dict -}}
+{{- range concat $pod.containers ($pod.initContainers | default list) -}}
+{{- $_ := set $own .name . -}}
+{{- end -}}
+{{- if not (contains (printf "--listen-peer-urls=%s://" $scheme) (toJson $own.etcd)) -}}
 {{- fail "tls.enabled cannot change, because the members know each other by their URLs. Install a second release with restore.enabled, from a backup of this one" -}}
 {{- end -}}
-{{- $size := (first .spec.volumeClaimTemplates).spec.resources.requests.storage | toString -}}
+{{- $size := "" -}}
+{{- range .spec.volumeClaimTemplates -}}
+{{- $size = ternary (toString .spec.resources.requests.storage) $size (eq .metadata.name "data") -}}
+{{- end -}}
 {{- if and (regexMatch "[MGT]i?$" $size) (ne (include "ferrite.bytes" $size) (include "ferrite.bytes" $.Values.storage.size)) -}}
 {{- fail (printf "Kubernetes cannot change storage.size=%s in place. Resize each claim data-%s-N, run `kubectl -n %s delete statefulset %s --cascade=orphan`, and repeat this command" $size $name $.Release.Namespace $name) -}}
 {{- end -}}
-{{- if and $.Values.restore.enabled (not (regexMatch `"(--)?restore"` (toJson $pod.initContainers))) -}}
+{{- if and $.Values.restore.enabled (not (regexMatch `"(--)?restore"` (toJson ($own.prepare | default $pod.initContainers)))) -}}
 {{- fail "restore.enabled is for a new installation. Uninstall this release and delete the claims of its members, or install a second release" -}}
 {{- end -}}
 {{- end -}}

@@ -7,15 +7,23 @@
 serviceAccountName: {{ $restore.serviceAccountName | default (include "ferrite.account" .) | quote }}
 automountServiceAccountToken: true
 restartPolicy: OnFailure
-{{- if and .Values.backup.enabled (eq $restore.existingClaim (printf "%s-backup-run" $name)) }}
+{{- /* The pods that hold a backup claim of any release have its name as their label `app`. */}}
+{{- if and (regexMatch "-backup(-run)?$" $restore.existingClaim) (le (len $restore.existingClaim) 63) }}
 # Only one node may be able to mount the volume.
 affinity:
   podAffinity:
     requiredDuringSchedulingIgnoredDuringExecution:
       - topologyKey: kubernetes.io/hostname
         labelSelector:
-          matchLabels:
-            app: {{ $name }}-backup-run
+          matchExpressions:
+            - key: app
+              operator: In
+              values:
+                - {{ quote $restore.existingClaim }}
+                {{- if not (and .Values.backup.enabled (eq $restore.existingClaim (printf "%s-backup-run" $name))) }}
+                # A pod that matches its own term may run anywhere if no other pod matches.
+                - {{ $name }}-restore
+                {{- end }}
 {{- end }}
 containers:
   - name: restore

@@ -35,12 +35,14 @@ spec:
   failedJobsHistoryLimit: 3
   successfulJobsHistoryLimit: 1
   jobTemplate:
+    metadata:
+      {{- include "ferrite.labels" (list . $name "snapshots") | nindent 6 }}
     spec:
       backoffLimit: 3
       activeDeadlineSeconds: 3600
       template:
         metadata:
-          {{- include "ferrite.podLabels" (list . $name "snapshots") | nindent 10 }}
+          {{- include "ferrite.podMetadata" (list . $name "snapshots") | nindent 10 }}
         spec:
           {{- include "ferrite.pod" . | nindent 10 }}
           automountServiceAccountToken: false

@@ -90,6 +90,14 @@ impl Node {
         }
     }
 
+    /// Returns a handle that does not end the node.
+    pub fn share(&self) -> Self {
+        Self {
+            dir: self.dir.clone(),
+            owned: None,
+        }
+    }
+
     /// Starts a node whose API server uses this store.
     pub fn start(store: ServerKind) -> Self {
         assert!(

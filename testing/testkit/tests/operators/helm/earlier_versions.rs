@@ -46,13 +46,33 @@ fn the_chart_takes_over_the_manifest_of_0_1() {
 #[test]
 #[ignore = "long run, needs kubelet, FERRITE_0_2"]
 fn the_chart_upgrades_a_release_of_0_2_and_is_rolled_back() {
+    upgrades_and_returns(
+        "CHART_0_2",
+        ServerKind::Ferrite02,
+        xtask::previous::V0_2.commit,
+    );
+}
+
+#[test]
+#[ignore = "long run, needs kubelet, FERRITE_0_3"]
+fn the_chart_upgrades_a_release_of_0_3_and_is_rolled_back() {
+    upgrades_and_returns(
+        "CHART_0_3",
+        ServerKind::Ferrite03,
+        xtask::previous::V0_3.commit,
+    );
+}
+
+fn upgrades_and_returns(chart: &str, server: ServerKind, commit: &str) {
     let namespace = Namespace::create();
     namespace
         .node
-        .load_image("ferrite-etcd:old", ServerKind::Ferrite02);
-    success(namespace.helm("install etcd CHART_0_2 --set=image.tag=old"));
+        .load_image(&format!("ferrite-etcd:old-{commit}"), server);
+    success(namespace.helm(&format!(
+        "install etcd {chart} --set=image.tag=old-{commit}"
+    )));
     let upgrade = "upgrade etcd CHART --reuse-values --set=image.tag=next";
-    upgrades_in_place(&namespace, xtask::previous::V0_2.commit, upgrade);
+    upgrades_in_place(&namespace, commit, upgrade);
 
     let voters = namespace.voters();
     success(namespace.helm(&format!("rollback etcd 1 {WAIT}")));

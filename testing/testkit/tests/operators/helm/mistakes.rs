@@ -47,3 +47,51 @@ fn an_upgrade_stops_no_second_member() {
     namespace.wait_for_rollout(3);
     writer.verify();
 }
+
+#[test]
+#[ignore = "long run, needs kubelet"]
+fn a_wrong_flag_reaches_no_further_pod_while_a_second_member_hangs() {
+    let namespace = Namespace::with_release("");
+    namespace.set("extraArgs={--no-such-flag}");
+    let line = namespace.status("CrashLoopBackOff");
+    let good = Vec::from_iter(
+        ["etcd-0", "etcd-1", "etcd-2"]
+            .into_iter()
+            .filter(|it| !line.contains(it)),
+    );
+    let uids = namespace.uids(&good.join(" "));
+    let signal = |name: &str| {
+        let pattern = format!("^etcd --name={} .*{}", good[0], namespace.name);
+        success(namespace.shell(&format!("pkill -{name} -f '{pattern}'")))
+    };
+    signal("STOP");
+    namespace.status("no further pod gets the new template");
+    signal("CONT");
+    namespace.until(good[1], "etcdctl put colour green");
+    assert_eq!(namespace.uids(&good.join(" ")), uids);
+
+    // The correction reaches all pods, although none of them can serve alone.
+    success(namespace.kubectl("delete pods --selector=app=etcd"));
+    success(namespace.helm(&format!("rollback etcd 1 {WAIT}")));
+    namespace.assert_cluster(3, "green");
+}
+
+#[test]
+#[ignore = "long run, needs kubelet"]
+fn a_mistyped_image_in_a_manifest_stops_no_member_and_shows_in_the_status() {
+    let namespace = Namespace::create();
+    let apply = |tag: &str| {
+        success(namespace.helm(&format!(
+            "template etcd CHART --set=image.tag=next | sed s/etcd:next/etcd:{tag}/ | kubectl apply --filename=-"
+        )))
+    };
+    apply("next");
+    namespace.status("as the values describe");
+    namespace.status("^checked at 20");
+    let uids = namespace.uids("--selector=app=etcd");
+    apply("nxet");
+    namespace.status("the new controller does not run");
+    apply("next");
+    namespace.status("as the values describe");
+    assert_eq!(namespace.uids("--selector=app=etcd"), uids);
+}

@@ -1,11 +1,13 @@
 //! Tests the chart. All tests except those in `templates` install it on a real kubelet, through `namespace`.
 
 mod backups;
+mod copies;
 mod earlier_versions;
 mod lost_volumes;
 mod mistakes;
 mod namespace;
 mod options;
+mod platforms;
 mod release;
 mod rollouts;
 mod sizes;

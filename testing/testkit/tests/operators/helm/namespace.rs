@@ -32,7 +32,15 @@ fn quoted(text: &str) -> String {
 
 impl Namespace {
     pub fn create() -> Self {
-        let node = Node::shared_or_new();
+        Self::on(Node::shared_or_new())
+    }
+
+    /// Creates a further namespace on the same node. It must be dropped first.
+    pub fn sibling(&self) -> Self {
+        Self::on(self.node.share())
+    }
+
+    fn on(node: Node) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let name = format!("test-{:x}", now.expect("a time").as_nanos());
         let dir = node.dir.join(&name);
@@ -92,13 +100,14 @@ impl Namespace {
         ))
     }
 
-    /// Runs Helm in a shell. `CHART` stands for the chart and `CHART_0_2` for that of Ferrite 0.2.0, with the values for one node.
+    /// Runs Helm in a shell. `CHART` stands for the chart, and `CHART_0_2` and `CHART_0_3` for earlier ones, with the values for one node.
     pub fn helm(&self, line: &str) -> Outcome {
         self.log(&format!("helm {line}"));
         let with_values = |chart: &str| format!("{} --values=one-node.yaml", quoted(chart));
         let words = line.split(' ').map(|word| match word {
             "CHART" => with_values(&chart()),
             "CHART_0_2" => with_values(&self.export_chart(xtask::previous::V0_2.commit)),
+            "CHART_0_3" => with_values(&self.export_chart(xtask::previous::V0_3.commit)),
             _ => word.to_owned(),
         });
         self.shell(&format!("helm {}", words.collect::<Vec<_>>().join(" ")))

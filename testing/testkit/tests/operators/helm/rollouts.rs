@@ -7,7 +7,7 @@ use super::writer::Writer;
 use crate::node::{refusal, success};
 
 /// Allows for an election and a lost request, but not for members that wait for the DNS cache.
-const PAUSE_MAX: Duration = Duration::from_secs(4);
+pub const PAUSE_MAX: Duration = Duration::from_secs(4);
 
 #[test]
 #[ignore = "needs kubelet"]

@@ -92,6 +92,14 @@ fn doubtful_values_get_a_warning() {
     for (values, warning) in [
         ("backup.place=s3://a/b", "no backup is made"),
         ("restore.place=s3://a/b", "nothing is restored"),
+        (
+            "extraArgs={--initial-cluster-token=a}",
+            "the cluster token lacks",
+        ),
+        (
+            "image.repository=example.com/etcd",
+            "the chart cannot read the pull secrets",
+        ),
         ("storage.size=1Gi", "storage.size=1Gi is less than twice"),
     ] {
         assert!(
@@ -121,4 +129,34 @@ fn all_objects_have_the_labels_and_none_changes_a_selector() {
             );
         }
     }
+}
+
+#[test]
+#[ignore = "needs FERRITE_HELM"]
+fn only_jobs_get_their_settings_and_a_restore_runs_beside_the_holder_of_its_claim() {
+    let values = "podLabels.mesh=on,jobs.podLabels.mesh=off,jobs.podAnnotations.inject=never,backup.enabled=true,snapshots.enabled=true,\
+                  auth.enabled=true,auth.existingSecret=a,restore.enabled=true,restore.existingClaim=old-backup-run";
+    let mut jobs = 0;
+    for object in documents(&success(helm(&format!("template db CHART --set={values}")))) {
+        let Some(pod) = object
+            .pointer("/spec/template")
+            .or(object.pointer("/spec/jobTemplate/spec/template"))
+        else {
+            continue;
+        };
+        let (metadata, is_job) = (&pod["metadata"], text(&object["kind"]).ends_with("Job"));
+        assert_eq!(
+            metadata["labels"]["mesh"],
+            if is_job { "off" } else { "on" }
+        );
+        assert_eq!(metadata["annotations"]["inject"] == "never", is_job);
+        assert_eq!(
+            pod["spec"]["affinity"]
+                .to_string()
+                .contains("old-backup-run"),
+            metadata["labels"]["app"] == "db-restore"
+        );
+        jobs += usize::from(is_job);
+    }
+    assert_eq!(jobs, 5);
 }
