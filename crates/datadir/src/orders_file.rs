@@ -71,13 +71,12 @@ pub fn write_recovered(
     new_member_dir: &Path,
     old_cluster_id: ClusterId,
     new_cluster_id: ClusterId,
-    peer_urls: &[String],
 ) -> io::Result<()> {
     let record = Record {
         cluster_id: new_cluster_id,
         orders: read(disk, old_member_dir, old_cluster_id)?
             .orders
-            .after_recovery(old_cluster_id, peer_urls),
+            .after_recovery(old_cluster_id),
         ..Record::default()
     };
     record_file::write(disk, &new_member_dir.join(ORDERS_FILE), &record, false)

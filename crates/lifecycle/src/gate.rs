@@ -10,6 +10,18 @@ use crate::join::rollback::Generation;
 use crate::record::Places;
 use crate::succession::{is_misplaced, real_urls, same_urls};
 
+/// What a member must not do in elections.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Restraint {
+    /// It is free.
+    #[default]
+    None,
+    /// It neither campaigns nor leads. A sole voter needs no connection to serve.
+    NoLeadership,
+    /// It does not vote either, because it has lost entries that it has acknowledged.
+    NoVote,
+}
+
 /// The default is the gate of a member with static flags, which admits what etcd admits.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Gate {
@@ -19,8 +31,7 @@ pub struct Gate {
     pub(crate) is_forced: bool,
     /// It stays out of its cluster.
     pub(crate) is_closed: bool,
-    /// It must not lead. A sole voter needs no connection to serve.
-    pub(crate) is_held: bool,
+    pub(crate) restraint: Restraint,
     pub(crate) routes: Places,
     /// The other members that had `--join` when they last answered.
     pub(crate) joiners: BTreeSet<MemberId>,
@@ -28,10 +39,8 @@ pub struct Gate {
     pub(crate) vouched: BTreeSet<MemberId>,
     /// What this member records for the listed ones.
     pub(crate) generations: BTreeMap<MemberId, Generation>,
-    /// What they record for this one, as far as it has asked.
-    pub(crate) testified: Generation,
-    /// See [`Record::excused`](crate::record::Record::excused).
-    pub(crate) excused: Generation,
+    /// Up to this generation, a record of this member holds no news: the member is restrained, or an operator has excused it.
+    pub(crate) considered: Generation,
 }
 
 impl Gate {
@@ -42,7 +51,12 @@ impl Gate {
 
     /// Whether the member must neither campaign nor lead.
     pub fn is_held(&self) -> bool {
-        self.is_held
+        self.restraint != Restraint::None
+    }
+
+    /// What raft must not do.
+    pub fn restraint(&self) -> Restraint {
+        self.restraint
     }
 
     /// The URLs at which a member with this applied membership reaches another one.
@@ -62,15 +76,19 @@ impl Gate {
     }
 
     fn generation(&self, cluster: &Cluster) -> Generation {
-        Generation::of(cluster).max(self.excused)
+        Generation::of(cluster).max(self.considered)
     }
 
-    /// Whether a rolled-back member could send its entries by this request, or by the stream that answers it. Such a receiver asks
-    /// the sender whom it has refused, and is held from then on.
-    fn may_carry_rollback(&self, cluster: &Cluster, from: MemberId, sender: Introduction) -> bool {
+    /// Whether the sender or this member is rolled back, and does not know it. That member then asks the other one.
+    fn meets_unknown_rollback(
+        &self,
+        cluster: &Cluster,
+        from: MemberId,
+        sender: Introduction,
+    ) -> bool {
         let is_behind = |its| Some(&its) < self.generations.get(&from);
-        (sender.leads && sender.generation.is_some_and(is_behind))
-            || sender.receiver_generation > Some(self.generation(cluster).max(self.testified))
+        sender.generation.is_some_and(is_behind)
+            || sender.receiver_generation > Some(self.generation(cluster))
     }
 
     /// Whether a request of the member `from` is served, which names these peer URLs. Only with `--join` are they those at which it runs.
@@ -91,7 +109,7 @@ impl Gate {
                 self.vouched.contains(&from)
             }
             Some(place) if has_flag => {
-                same_urls(&place, urls) && !self.may_carry_rollback(cluster, from, sender)
+                same_urls(&place, urls) && !self.meets_unknown_rollback(cluster, from, sender)
             }
             Some(place) if self.joiners.contains(&from) => {
                 same_urls(&place, urls) && !is_misplaced(cluster, from, urls)

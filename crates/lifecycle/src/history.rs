@@ -145,7 +145,7 @@ pub struct Introduction {
     pub leads: bool,
     /// The sender has `--join`, so the peer URLs in its request are those at which it runs.
     pub joins: bool,
-    /// The generation of the sender's applied membership.
+    /// The generation of the sender's applied membership, or the higher one from which it knows that it was rolled back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub generation: Option<Generation>,
     /// The generation that the sender records for the receiver.

@@ -55,7 +55,7 @@ pub struct Orders {
     pub admitted: BTreeSet<MemberId>,
     /// The IDs of the clusters that `etcdutl recover` has replaced by this one.
     pub recovered_from: BTreeSet<ClusterId>,
-    /// Those IDs, each with a peer URL that the survivor was given. Ferrite 0.3.0 records none.
+    /// Those IDs, each with a peer URL at which the survivor has first run. Ferrite 0.3.0 records none.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub recovered_at: BTreeSet<(ClusterId, String)>,
     /// The memberships that the members have had.
@@ -83,9 +83,9 @@ impl Orders {
         });
     }
 
-    /// The orders of the cluster that replaces the one with this ID, and whose survivor has these URLs. Its log begins again.
+    /// The orders of the cluster that replaces the one with this ID. Its log begins again.
     #[must_use]
-    pub fn after_recovery(mut self, cluster_id: ClusterId, peer_urls: &[String]) -> Orders {
+    pub fn after_recovery(mut self, cluster_id: ClusterId) -> Orders {
         self.size = self.size.map(|size| Size {
             index: LogIndex::ZERO,
             ..size
@@ -93,8 +93,16 @@ impl Orders {
         self.admitted.clear();
         self.generations = Generations::default();
         self.recovered_from.insert(cluster_id);
-        self.recovered_at
-            .extend(peer_urls.iter().map(|url| (cluster_id, url.clone())));
         self
+    }
+
+    /// Notes the start of a sole voter. It is the survivor of each recovery that has no address.
+    pub(crate) fn place_survivor(&mut self, peer_urls: &[String]) {
+        for id in &self.recovered_from {
+            if self.recovered_at.iter().all(|it| it.0 != *id) {
+                self.recovered_at
+                    .extend(peer_urls.iter().map(|url| (*id, url.clone())));
+            }
+        }
     }
 }

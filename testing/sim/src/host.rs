@@ -106,7 +106,8 @@ impl Host for SimulatedHost<'_> {
     /// The simulated transport reads the routes from the supervisor.
     fn follow(&self, gate: &Gate) {
         if self.member.config.join.is_some() {
-            self.network.push(self.at, Input::Held(gate.is_held()));
+            self.network
+                .push(self.at, Input::Restraint(gate.restraint()));
         }
     }
 

@@ -390,7 +390,9 @@ impl Member {
         stages
             .apply
             .limit_buffers(plan.batch_bytes, plan.batch_bytes.saturating_mul(2));
-        stages.raft.set_held(self.supervisor.gate().is_held());
+        stages
+            .raft
+            .set_restraint(self.supervisor.gate().restraint());
         let publisher = stages.apply.publisher().clone();
         self.running = Some(Running {
             durable_max: stages.log.durable_index(),

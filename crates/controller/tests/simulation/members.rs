@@ -205,7 +205,7 @@ impl World {
         let cluster = Cluster {
             id: self.new_id(),
             voters: [(at, MemberId(self.new_id()))].into(),
-            orders: old.orders.after_recovery(ClusterId(old.id), &[]),
+            orders: old.orders.after_recovery(ClusterId(old.id)),
             ..Cluster::default()
         };
         self.note(format!("etcd-{at} recovers as cluster {}", cluster.id));

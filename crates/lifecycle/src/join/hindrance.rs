@@ -25,7 +25,7 @@ pub(crate) enum Hindrance {
     )]
     Outgrown(String),
     #[error(
-        "the member at {0} has known this member with a later membership, so this member does not lead until it has caught up"
+        "the member at {0} has known this member with a later membership, so this member does not vote until it has caught up"
     )]
     RolledBack(String),
     #[error(
@@ -138,7 +138,7 @@ impl Hindrance {
                 "This member goes on. After a rehearsal, stop the recovered cluster. After a real recovery, stop the members of this one, and start them empty"
             }
             Hindrance::Outgrown(_) => {
-                "Mount the current volume of this member. If that is lost, run etcdutl trust with the data directory of this member and that URL, which gives this data up. To keep this data instead, name this member's own peer URL; see docs/recover/copies.md"
+                "Mount the current volume of this member. If that is lost, run etcdutl trust with the data directory of this member and that URL, which gives this data up. That cluster needs a leader first: start its other members, or run etcdutl recover there. To keep this data instead, name this member's own peer URL; see docs/recover/copies.md"
             }
             Hindrance::RolledBack(_) => {
                 "Start the other members, or mount the current volume of this member. If the later data is lost, run etcdutl trust with the data directory and the peer URL of this member; see docs/recover/copies.md"

@@ -11,7 +11,7 @@
 //! 4. **A member believes its own cluster** ([`sight`]). It exchanges raft messages only with the addresses that it lists. Copies of
 //!    all voters can form a second cluster, but each first stores the addresses of all ([`moves`]). So no process with an entry of
 //!    that cluster lists an original that has not taken part.
-//! 5. **A member does not lead with an earlier membership than it has stated** ([`rollback`]), once it meets a member that has heard it.
+//! 5. **A member does not vote with an earlier membership than it has stated** ([`rollback`]), once it meets a member that has heard it.
 
 pub mod addresses;
 pub mod admission;

@@ -17,7 +17,7 @@ pub fn recovered_at(cluster_id: ClusterId, answers: &Answers) -> Option<&String>
 }
 
 /// Whether an answer at one of the `listed` URLs announces a recovery. An empty machine there may have joined a rehearsal. So the
-/// survivor must run at such a URL. After its removal, it must have been recovered at one, or all voters must run at such URLs.
+/// survivor must run at such a URL. After its removal, it must have first run at one, or all voters must run at such URLs.
 pub(crate) fn announces(answer: &Answer, replaced: ClusterId, listed: &[String]) -> bool {
     answer.running().is_some_and(|running| {
         let cluster = &running.cluster;
@@ -38,7 +38,7 @@ pub(crate) fn announces(answer: &Answer, replaced: ClusterId, listed: &[String])
     })
 }
 
-/// Whether the survivor was recovered at a `listed` URL. A recovery without that record counts, because ignoring it can lose writes.
+/// Whether the survivor has first run at a `listed` URL. A recovery without that record counts, because ignoring it can lose writes.
 fn began_at(answer: &Answer, replaced: ClusterId, listed: &[String]) -> bool {
     let records = answer
         .joiner()

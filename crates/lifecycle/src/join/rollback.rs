@@ -14,7 +14,6 @@ use super::addresses::address_of;
 use super::process::Process;
 use super::sight::Sight;
 use crate::flags::is_other_token;
-use crate::record::Listing;
 
 /// Most records in [`Generations`]. Those with the lowest generation give way.
 const RECORDS_MAX: usize = 256;
@@ -34,14 +33,6 @@ impl Generation {
             cluster.members.len(),
             cluster.voters().count(),
             cluster.removed.len(),
-        )
-    }
-
-    fn of_listing(listing: &Listing) -> Generation {
-        Generation::new(
-            listing.places.len(),
-            listing.voters.len(),
-            listing.removed.len(),
         )
     }
 }
@@ -99,9 +90,11 @@ pub(crate) struct Testimony {
 }
 
 impl<'a> Sight<'a> {
-    /// Other programs may apply a change before they have stored its commit.
+    /// A witness and other programs may state a change before they have stored its commit.
     fn recorded_peers(&self) -> impl Iterator<Item = &Process<'a>> {
-        self.peers().filter(|it| it.joins() && !it.is_older())
+        self.peers().filter(|it| {
+            it.running.joiner.as_ref().is_some_and(|it| !it.is_witness) && !it.is_older()
+        })
     }
 
     /// What the peers of this member state.
@@ -124,18 +117,36 @@ impl<'a> Sight<'a> {
         })
     }
 
-    /// The highest generation that the listed members record for a process. A sole voter hears bystanders too, because it may list
-    /// nobody else. Their record of another token may be that of a copy with the same URLs in another network.
-    pub(crate) fn testimony(&self, subject: &Process<'_>) -> Testimony {
-        let is_sole = self.own.standing.listing.voters.iter().eq([&self.own.id]);
+    /// Whether a bystander belongs to the cluster into which that of this member has grown, and not to a copy of that cluster.
+    ///
+    /// A copy is a mover at first. It then has a move of all voters in its past, and lists this member's ID at another address.
+    fn is_successor(&self, other: &Process<'_>) -> bool {
+        let (own, its) = (&self.own.standing, &other.standing);
+        let has_same_past =
+            its.moves == own.moves && !is_other_token(self.own.token(), other.token());
+        !other.is_misplaced()
+            && its.agreed.is_empty()
+            && (other.lists(&self.own) || has_same_past)
+            // Several voters do not stop for a forgotten machine.
+            && (own.listing.voters.len() == 1 || other.running.is_led())
+    }
+
+    /// The highest generation that the listed members and their successors record for this one.
+    pub(crate) fn testimony(&self) -> Testimony {
+        let own = &self.own;
+        // Until it has a mark, a restore has the history of each earlier restore of its snapshot.
+        if own.running.history.is_new_restore() || injected_bug!("rolled-back-voter-serves") {
+            return Testimony::default();
+        }
         let of = |source: &Process<'_>| {
+            // A record with another token may be that of a copy with the same URLs in another network.
             let counts = |it: &&Stated| {
-                (self.own.lists(source) || (is_sole && !is_other_token(subject.token(), it.token)))
-                    && !injected_bug!("rolled-back-voter-serves")
+                own.lists(source)
+                    || (self.is_successor(source) && !is_other_token(own.token(), it.token))
             };
             let records = &source.running.joiner.as_ref()?.orders.generations;
             let generation = records
-                .at(subject.id, &subject.urls)
+                .at(own.id, &own.urls)
                 .filter(counts)
                 .max()?
                 .generation;
@@ -152,15 +163,15 @@ impl<'a> Sight<'a> {
             .unwrap_or_default()
     }
 
-    /// Whether this member is rolled back, and may have served with others that are.
-    pub(crate) fn is_outgrown(&self) -> bool {
-        let is_rolled_back = |it: &Process<'_>| {
-            Generation::of_listing(&it.standing.listing) < self.testimony(it).generation
-        };
-        let counts =
-            |id| id == self.own.id || self.peers().any(|it| it.id == id && is_rolled_back(it));
-        is_rolled_back(&self.own)
-            && (self.own.leads() || self.own.standing.listing.is_quorum(counts))
+    /// Whether this member may have served with voters that are all below this generation.
+    pub(crate) fn has_quorum_before(&self, generation: Generation) -> bool {
+        let is_earlier = |it: &&Process<'_>| Generation::of(&it.running.cluster) < generation;
+        let earlier = || self.peers().chain([&self.own]).filter(is_earlier);
+        let voters = || self.own.running.cluster.voters();
+        let count = voters()
+            .filter(|voter| earlier().any(|it| it.id == voter.id))
+            .count();
+        self.own.leads() || count > voters().count() / 2
     }
 }
 

@@ -6,8 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ferrite_membership::ClusterId;
+use ferrite_proto::MemberId;
 
 use super::replacement::announces;
+use super::rollback::Generation;
 use crate::answer::{Answer, Answers, Joiner, Starting};
 use crate::succession::{real_urls, same_urls};
 
@@ -46,13 +48,15 @@ pub struct Found {
     pub answers: Answers,
     /// The URLs to which `--join` has led, that of a caller included. Hearsay is not among them.
     pub(crate) led_to: BTreeSet<String>,
+    /// Answers may be missing; see [`Search::end_at_rollback`].
+    pub(crate) has_ended_at_rollback: bool,
 }
 
 impl From<Answers> for Found {
     fn from(answers: Answers) -> Found {
         Found {
             answers,
-            led_to: BTreeSet::new(),
+            ..Found::default()
         }
     }
 }
@@ -65,6 +69,8 @@ pub struct Search {
     run: u64,
     /// The search ends at the first sign that this cluster was replaced, at one of these URLs.
     unless_recovered: Option<(ClusterId, Vec<String>)>,
+    /// See [`Search::end_at_rollback`].
+    unless_rolled_back: Option<(MemberId, Generation, Vec<String>)>,
     scopes: BTreeMap<String, Scope>,
     greetings: BTreeMap<String, Greeting>,
     led_to: BTreeSet<String>,
@@ -93,6 +99,22 @@ impl Search {
     /// Lets the first sign that this cluster was replaced end the search, if it is at one of these URLs.
     pub(crate) fn end_at_recovery(&mut self, cluster_id: ClusterId, listed: Vec<String>) {
         self.unless_recovered = Some((cluster_id, listed));
+    }
+
+    /// Lets a record of this member with a higher generation end the search, if it is at one of these URLs.
+    pub(crate) fn end_at_rollback(&mut self, id: MemberId, own: Generation, listed: Vec<String>) {
+        self.unless_rolled_back = Some((id, own, listed));
+    }
+
+    fn shows_rollback(&self) -> bool {
+        self.unless_rolled_back
+            .as_ref()
+            .is_some_and(|(id, own, listed)| {
+                let mut stated = listed
+                    .iter()
+                    .filter_map(|url| self.answers.get(url)?.joiner());
+                stated.any(|it| it.orders.generations.of(*id, &self.own_urls) > *own)
+            })
     }
 
     /// Adds addresses of `--join`.
@@ -172,16 +194,18 @@ impl Search {
 
     /// Whether the open questions do not matter.
     pub fn is_decided(&self) -> bool {
-        self.unless_recovered.as_ref().is_some_and(|(id, listed)| {
-            listed
-                .iter()
-                .filter_map(|url| self.answers.get(url))
-                .any(|it| announces(it, *id, listed))
-        })
+        self.shows_rollback()
+            || self.unless_recovered.as_ref().is_some_and(|(id, listed)| {
+                listed
+                    .iter()
+                    .filter_map(|url| self.answers.get(url))
+                    .any(|it| announces(it, *id, listed))
+            })
     }
 
     /// Returns the answers.
     pub fn finish(mut self) -> Found {
+        let has_ended_at_rollback = self.shows_rollback();
         let mut answers = std::mem::take(&mut self.answers);
         for (url, answer) in &mut answers {
             if !matches!(answer, Answer::Silent(_)) && !self.counts(url, answer) {
@@ -204,7 +228,11 @@ impl Search {
                     .flat_map(|it| it.peer_urls.clone()),
             );
         }
-        Found { answers, led_to }
+        Found {
+            answers,
+            led_to,
+            has_ended_at_rollback,
+        }
     }
 }
 

@@ -14,6 +14,7 @@ use crate::answer::{Answer, Answers};
 use crate::join::admission::newcomer;
 use crate::join::hindrance::Hindrance;
 use crate::join::replacement::{Replacement, announces, has_leader, recovered_at};
+use crate::join::rollback::Generation;
 use crate::join::search::{Found, Greeting, Scope};
 use crate::join::sight::{Sight, is_removed};
 use crate::observation::Observation;
@@ -148,6 +149,10 @@ impl Machine {
             search.greet(&outsider.request.peer_urls, Greeting::Flag);
             search.add(outsider.request.peer_urls.clone(), Scope::Any);
         }
+        if self.joins() && !self.run.has_cut_search {
+            // Rolled-back members could elect a leader while they wait for a silent address.
+            search.end_at_rollback(seen.id(), Generation::of(&seen.cluster), listed.clone());
+        }
         if self.replacement().ends_round_early(seen.has_leader()) && self.record.ignored.is_empty()
         {
             search.end_at_recovery(id, listed);
@@ -179,6 +184,11 @@ impl Machine {
             return Vec::new();
         }
         self.note_rollback(seen, &self.sight(seen, &own, &answers));
+        if found.has_ended_at_rollback {
+            self.run.has_cut_search = true;
+            return vec![self.search(seen)];
+        }
+        self.run.considered = self.run.testimony.generation;
         if let Some(url) = trusted {
             self.trust(url, &self.sight(seen, &own, &answers), &found.answers);
         }
@@ -230,11 +240,13 @@ impl Machine {
 
     fn note_rollback(&mut self, seen: &Observation, sight: &Sight<'_>) {
         self.record.orders.generations.merge(&sight.generations());
-        let testimony = sight.testimony(&sight.own);
-        if testimony.generation >= self.run.testimony.generation {
+        let testimony = sight.testimony();
+        if testimony.generation > Generation::of(&seen.cluster)
+            && testimony.generation >= self.run.testimony.generation
+        {
             self.run.testimony = testimony;
         }
-        if sight.is_outgrown()
+        if sight.has_quorum_before(self.run.testimony.generation)
             && let Some(url) = self.rolled_back_at(seen)
         {
             self.record.outgrown_at = Some(url);

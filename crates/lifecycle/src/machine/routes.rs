@@ -8,8 +8,9 @@ use ferrite_proto::{LogIndex, MemberId};
 
 use super::state::Machine;
 use crate::answer::{Answers, Running};
-use crate::gate::Gate;
+use crate::gate::{Gate, Restraint};
 use crate::join::process::Process;
+use crate::join::rollback::Testimony;
 use crate::join::sight::Sight;
 use crate::observation::Observation;
 use crate::record::{Listing, Places, remember};
@@ -30,6 +31,10 @@ impl Machine {
     /// Takes what the member's own log has told it.
     pub(super) fn follow_log(&mut self, seen: &Observation) {
         self.record.owner = Some(seen.identity);
+        if self.run.testimony != Testimony::default() && !self.is_rolled_back(&seen.cluster) {
+            // The member has found the later membership in its own log.
+            (self.record.outgrown_at, self.run.testimony) = Default::default();
+        }
         self.record.is_restored &= seen.settled_leader().is_none();
         self.note_listing(self.listing(seen.id(), &seen.cluster, seen.applied.1));
         let (standing, own_urls) = (&mut self.record.standing, &self.settings.peer_urls);
@@ -184,13 +189,13 @@ impl Machine {
             gate.joins = true;
             gate.joiners.clone_from(&self.record.joiners);
             gate.is_closed = self.stays_out() || self.has_unstored_agreement();
-            gate.is_held = gate.is_closed
-                || is_mover
-                || listens
-                || self.record.is_restored
-                || self.is_rolled_back(applied);
-            gate.excused = self.record.excused;
-            gate.testified = self.run.testimony.generation;
+            gate.restraint = match gate.is_closed || is_mover || listens || self.record.is_restored
+            {
+                _ if self.is_rolled_back(applied) => Restraint::NoVote,
+                true => Restraint::NoLeadership,
+                false => Restraint::None,
+            };
+            gate.considered = self.record.excused.max(self.run.considered);
             let recorded =
                 |(id, urls): (_, &Vec<_>)| (id, self.stored.orders.generations.of(id, urls));
             gate.generations = standing.places().map(recorded).collect();

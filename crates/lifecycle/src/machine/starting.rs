@@ -329,6 +329,16 @@ impl Machine {
             &self.settings.peer_urls,
             self.settings.run,
         );
+        if self
+            .record
+            .standing
+            .listing
+            .voters
+            .iter()
+            .eq([&identity.member_id])
+        {
+            self.record.orders.place_survivor(&self.settings.peer_urls);
+        }
         self.run.listens_until = self.run.is_restart.then_some(now + LISTEN_TIME);
         self.set_gate(identity.member_id, cluster, false);
     }

@@ -66,8 +66,12 @@ pub(super) struct RunState {
     pub(super) next_goal: Option<LogIndex>,
     /// What the last search has shown of a recovery. Only the record says whether the member stays out.
     pub(super) sighting: Replacement,
-    /// The highest generation that another process has recorded for this member.
+    /// The highest generation that another process has recorded for this member, while this member has a lower one.
     pub(super) testimony: Testimony,
+    /// That generation, once a whole search has shown whether the member must stay out.
+    pub(super) considered: Generation,
+    /// A search has ended before all answers had come.
+    pub(super) has_cut_search: bool,
     /// The move of all voters that it is ready for.
     pub(super) proposed: Places,
     /// The members that expect this one, and the voters of its agreed move, where they run.

@@ -155,7 +155,6 @@ fn build(
         &new_dir,
         survivor.cluster_id,
         cluster.id,
-        &member.peer_urls,
     )
     .map_err(Error::io("write in", &new_dir))?;
     Ok(Outcome {

@@ -262,7 +262,7 @@ impl Bystanders {
         let seen =
             member::observation(own.id, Arc::new(Cluster::from_members(ClusterId(2), [own])));
         let record = Record {
-            orders: Orders::default().after_recovery(ClusterId(1), &urls(REHEARSAL)),
+            orders: Orders::default().after_recovery(ClusterId(1)),
             ..Record::default()
         };
         Answer::Running(Box::new(

@@ -73,7 +73,7 @@ impl Recovery {
                 (cluster(OLD, 0..self.voters), it.is_led)
             }
             None => {
-                joiner.orders = joiner.orders.after_recovery(OLD, &[]);
+                joiner.orders = joiner.orders.after_recovery(OLD);
                 (cluster(RECOVERED, at..at + 1), true)
             }
         };

@@ -1,6 +1,7 @@
 //! Elections and transfers of the leadership that this member begins, and the state that it publishes about them.
 
 use ferrite_injected_bugs::injected_bug;
+use ferrite_lifecycle::gate::Restraint;
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId};
 use ferrite_raft::StateRole;
@@ -146,17 +147,17 @@ impl<R> RaftStage<R> {
         };
     }
 
-    /// Keeps this member from leading. A single voter needs no connection to serve.
-    pub fn set_held(&mut self, is_held: bool) {
-        self.is_held = is_held;
-        if is_held {
+    /// Sets what this member must not do in elections. A leader that is restrained steps down.
+    pub fn set_restraint(&mut self, restraint: Restraint) {
+        self.restraint = restraint;
+        if restraint != Restraint::None {
             self.raw.set_campaign_allowed(false);
         }
     }
 
     pub(super) fn tick_leadership(&mut self) {
         let gives_way = self.tick_disks();
-        (self.raw).set_campaign_allowed(!gives_way && !self.is_held);
+        (self.raw).set_campaign_allowed(!gives_way && self.restraint == Restraint::None);
         self.early_votes.tick();
         if self.raw.is_leader() && self.excuses_silence() && !self.is_transferring() {
             self.raw.tick_heartbeat();

@@ -24,6 +24,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ferrite_injected_bugs::{injected_bug, invariant, rare_branch};
+use ferrite_lifecycle::gate::Restraint;
 use ferrite_lifecycle::join::addresses::Addresses;
 use ferrite_membership::Cluster;
 use ferrite_proto::raftpb::{
@@ -158,8 +159,8 @@ pub enum Input<R> {
         /// Whether the member received it.
         ok: bool,
     },
-    /// Whether this member must neither campaign nor lead.
-    Held(bool),
+    /// What the member must not do in elections from here on.
+    Restraint(Restraint),
     /// One tick has passed.
     Tick,
     /// Advance the election clock by this many ticks. Used at start.
@@ -311,7 +312,7 @@ pub struct RaftStage<R> {
     read_context: u64,
     /// The members whose messages are dropped; see [`Self::ignore_members`].
     ignored: BTreeSet<MemberId>,
-    is_held: bool,
+    restraint: Restraint,
     fault_told: bool,
 }
 
@@ -350,7 +351,7 @@ impl<R> RaftStage<R> {
             rounds: VecDeque::new(),
             read_context,
             ignored: BTreeSet::new(),
-            is_held: false,
+            restraint: Restraint::None,
             fault_told: false,
         }
     }
@@ -454,9 +455,20 @@ impl<R> RaftStage<R> {
         }
     }
 
+    fn ignores(&self, message: &Message) -> bool {
+        let asks_for_vote = || {
+            matches!(
+                message.msg_type(),
+                MessageType::MsgPreVote | MessageType::MsgVote
+            )
+        };
+        self.ignored.contains(&message.from)
+            || (self.restraint == Restraint::NoVote && asks_for_vote())
+    }
+
     fn handle_input(&mut self, input: Input<R>, effects: &mut Effects<R>) {
         match input {
-            Input::Peer(message) if self.ignored.contains(&message.from) => {}
+            Input::Peer(message) if self.ignores(&message) => {}
             Input::Peer(message) if message.entries.iter().any(wire::is_emptied) => {
                 effects.rejected_messages.push(format!(
                     "{} from {:x}: its entries have no data, because the sender takes this member for a witness",
@@ -523,7 +535,7 @@ impl<R> RaftStage<R> {
             Input::DatabaseDurable { index, conf_state } => self.durable(index, conf_state),
             Input::TransferLeader(to) => self.transfer_to(to),
             Input::TransferDebt(ticks) => self.set_transfer_debt(ticks),
-            Input::Held(is_held) => self.set_held(is_held),
+            Input::Restraint(restraint) => self.set_restraint(restraint),
             Input::HandOver => self.hand_over(),
             Input::Skipped => self.unconfirmed.clear(),
             Input::EndTerm(term) => self.raw.end_term(term),
@@ -567,7 +579,8 @@ impl<R> RaftStage<R> {
     fn persisted(&mut self, done: Persisted, effects: &mut Effects<R>) {
         self.disks.own.writes.end(!done.entries.is_empty());
         // A stall has ended, and the acknowledgement of this write may complete a transfer before the next tick.
-        self.raw.set_campaign_allowed(!self.is_held);
+        self.raw
+            .set_campaign_allowed(self.restraint == Restraint::None);
         if let Some(hard_state) = done.hard_state {
             self.raw.storage_mut().set_hard_state(hard_state);
             self.changes.note_stored(hard_state.commit);

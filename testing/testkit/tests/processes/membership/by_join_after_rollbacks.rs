@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use ferrite_testkit::ServerKind::Ferrite;
-use ferrite_testkit::{Cluster, WAIT_TIMEOUT, put_until_accepted, wait_until};
+use ferrite_testkit::{Cluster, WAIT_TIMEOUT, put_until_accepted, run_ferrite, wait_until};
 
 use super::by_join::{
     etcdctl, leave, machines, members_until, new_url, order, says, start, start_at,
@@ -35,7 +35,7 @@ async fn stays_out(cluster: &Cluster, at: usize) {
 
 /// Saves the disk of a sole voter, and lets two more machines vote.
 async fn grown_from_one() -> Cluster {
-    let cluster = machines(5).build();
+    let cluster = machines(6).build();
     let first = cluster.member(0);
     // Its flag leads to no other member, so it learns of them only by their calls.
     first.start_as_with(
@@ -173,4 +173,87 @@ async fn two_of_five_voters_that_have_served_alone_stop_when_the_others_return()
         stays_out(&cluster, at).await;
     }
     serve(&cluster, &[2, 3, 4], "later", "alone").await;
+}
+
+#[tokio::test]
+async fn a_rolled_back_voter_does_not_elect_one_that_is_behind() {
+    let _shared = beside_others().await;
+    let cluster = grown_from_three().await;
+    kill(&cluster, &[1, 2]);
+    put_until_accepted(&cluster.client(0), "last").await;
+    kill(&cluster, &[3, 4]);
+    roll_back(&cluster, 0);
+    start(&cluster, &[0, 1, 2], &[]);
+    says(&cluster, 0, "does not vote until it has caught up").await;
+    assert_ne!(
+        etcdctl(&cluster, 1, "--command-timeout=3s get last")
+            .await
+            .code(),
+        Some(0)
+    );
+    start(&cluster, &[3, 4], &[]);
+    serve(&cluster, &[0, 1, 2, 3, 4], "last", "alone").await;
+}
+
+#[tokio::test]
+async fn two_voters_stop_for_newer_members_that_they_do_not_list() {
+    let _shared = beside_others().await;
+    let cluster = grown_from_three().await;
+    order(&cluster, 3, "cluster resize 3").await;
+    for at in 1..3 {
+        leave(&cluster, at).await;
+        kill(&cluster, &[at]);
+    }
+    kill(&cluster, &[3, 4]);
+    (0..2).for_each(|at| roll_back(&cluster, at));
+    start(&cluster, &[0, 1], &[]);
+    put_until_accepted(&cluster.client(0), "alone").await;
+    start(&cluster, &[3, 4], &[]);
+    stays_out(&cluster, 0).await;
+    serve(&cluster, &[3, 4], "later", "alone").await;
+}
+
+#[tokio::test]
+async fn a_reverted_sole_voter_ignores_a_drill_with_later_disks() {
+    let _shared = beside_others().await;
+    let cluster = grown_from_one().await;
+    kill(&cluster, &[0, 1, 2]);
+    (0..3).for_each(|at| {
+        copy(
+            cluster.member(at).data_dir(),
+            cluster.member(at + 3).data_dir(),
+        )
+    });
+    roll_back(&cluster, 0);
+    start(&cluster, &[0], &[]);
+    start(&cluster, &[3, 4, 5], &["--initial-cluster-token=drill"]);
+    says(&cluster, 0, "a second cluster with the ID of this one").await;
+    serve(&cluster, &[0], "other", "later").await;
+}
+
+#[tokio::test]
+async fn a_repeated_restore_is_no_rollback() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(3)).await;
+    let (first, file) = (cluster.member(0), cluster.scratch().join("saved.db"));
+    put_until_accepted(&cluster.client(0), "saved").await;
+    order(&cluster, 0, &format!("snapshot save {}", file.display())).await;
+    let line = format!(
+        "snapshot restore {} --data-dir={} --name=m0 --initial-cluster=m0={url} --initial-advertise-peer-urls={url}",
+        file.display(),
+        first.data_dir().display(),
+        url = first.peer_url()
+    );
+    for _ in 0..2 {
+        wipe(&cluster, 0);
+        assert_eq!(
+            run_ferrite("etcdutl", &Vec::from_iter(line.split(' '))).code(),
+            Some(0)
+        );
+        start(&cluster, &[0], &[]);
+        serve(&cluster, &[0], "saved", "alone").await;
+        (1..3).for_each(|at| wipe(&cluster, at));
+        start(&cluster, &[1, 2], &[]);
+        vote(&cluster, &[0, 1, 2]).await;
+    }
 }
