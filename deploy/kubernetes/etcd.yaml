@@ -19,6 +19,9 @@ metadata:
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
     app.kubernetes.io/version: 0.3.0
+  # The pods of another namespace may need the class, such as those from which this release was copied.
+  annotations:
+    helm.sh/resource-policy: keep
 # On a full node, pods with a lower priority are evicted first. This object is shared by all namespaces.
 value: 1000000
 description: Members of etcd

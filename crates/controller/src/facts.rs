@@ -49,6 +49,8 @@ pub enum Stage {
 pub struct Pod {
     /// Its UID.
     pub uid: String,
+    /// The revision of its template.
+    pub template: String,
     /// It has the newest template.
     pub is_current: bool,
     /// The controller has created it.
@@ -106,6 +108,8 @@ pub struct Facts {
     pub settings: Settings,
     /// The number of pods that the stateful set asks for. With 0, the cluster pauses.
     pub replicas: usize,
+    /// The revision of the newest template.
+    pub template: String,
     /// New pods get the newest template.
     pub is_template_released: bool,
     /// The pods, by ordinal.

@@ -10,7 +10,7 @@
 //! 3. **A recovery names a cluster ID**, which it ends. It begins when every earlier pod is gone, and its order is never taken again.
 //! 4. **Silence permits nothing.** A member that may vote is stopped only if the others state that they can do without it, or if
 //!    the kubelets report too that no member serves.
-//! 5. **A template is tried in one pod.** No further pod is stopped for it until a member has worked with it.
+//! 5. **A template is tried in one pod.** No further voter loses a template that has worked, until a member runs with the new one.
 
 mod beginning;
 mod facts;
@@ -100,6 +100,7 @@ impl Controller {
             ..Decision::default()
         };
         decision.record.learn(facts);
+        decision.record.note_templates(facts);
         if !recovery::decide(facts, is_lost, &mut decision) {
             beginning::decide(facts, &mut decision);
             size::decide(facts, is_lost, &mut decision);

@@ -28,6 +28,9 @@ pub struct Record {
     pub past_orders: BTreeSet<RecoveryOrder>,
     /// The IDs of the clusters that such orders have replaced.
     pub replaced: BTreeSet<ClusterId>,
+    /// The revisions of the templates with which no member has served.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unproven: BTreeSet<String>,
 }
 
 /// The log on a volume.
@@ -72,6 +75,19 @@ pub enum Phase {
 }
 
 impl Record {
+    /// Notes a template before a pod gets it, until a member serves with it or the rollout is complete.
+    pub(crate) fn note_templates(&mut self, facts: &Facts) {
+        for pod in facts.pods.values().filter(|it| it.serves) {
+            self.unproven.remove(&pod.template);
+        }
+        if facts.troubles().is_empty() {
+            self.unproven.clear();
+        }
+        if !facts.pods.values().any(|it| it.is_current) {
+            self.unproven.insert(facts.template.clone());
+        }
+    }
+
     /// Notes the cluster and its voters.
     pub(crate) fn learn(&mut self, facts: &Facts) {
         let mut stated = facts.pods.values().filter_map(|it| it.cluster_id());

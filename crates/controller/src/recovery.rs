@@ -82,6 +82,13 @@ fn take_order(facts: &Facts, is_lost: bool, decision: &mut Decision) {
         ));
         return;
     }
+    if let Some(at) = victim_of_template(facts) {
+        decision.waits.push(format!(
+            "there is no leader, and {} has crashed with the new template. Correct the values or roll back, because a recovery would give that template to all pods",
+            facts.pod_name(at)
+        ));
+        return;
+    }
     if let Some(order) = order.filter(|it| it.survivor == best && best < facts.replicas) {
         record.past_orders.insert(order);
         record.is_confirmed = true;
@@ -109,6 +116,13 @@ fn take_order(facts: &Facts, is_lost: bool, decision: &mut Decision) {
     decision.waits.push(format!(
         "the cluster has no quorum, and {name} has the newest log in reach. If the other members cannot return, upgrade the release with --set {values}"
     ));
+}
+
+/// A pod that has crashed with the newest template, if no pod answers with it.
+fn victim_of_template(facts: &Facts) -> Option<usize> {
+    let current = || facts.pods.iter().filter(|(_, it)| it.is_current);
+    let (at, _) = current().find(|(_, it)| it.has_crashed)?;
+    current().all(|(_, it)| it.answer.is_none()).then_some(*at)
 }
 
 /// The values that give an order. The chart refuses a survivor outside the stateful set.

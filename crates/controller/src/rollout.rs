@@ -2,7 +2,7 @@
 
 use ferrite_lifecycle::answer::{Answer, Running};
 
-use crate::{Decision, Facts, Pod, Stage, Step};
+use crate::{Decision, Facts, Pod, Record, Stage, Step};
 
 pub(crate) fn decide(facts: &Facts, is_lost: bool, decision: &mut Decision) {
     if !facts.is_template_released {
@@ -28,10 +28,9 @@ pub(crate) fn decide(facts: &Facts, is_lost: bool, decision: &mut Decision) {
     let useless = outdated().filter(|(_, it)| {
         is_lost || !may_vote(it) || (!it.serves && !it.is_ready && has_spare_quorum)
     });
-    // Without a cluster, a template has no member to harm.
-    let is_harmless = decision.record.cluster_id.is_none();
-    let (free, exposed): (Vec<_>, Vec<_>) = useless
-        .partition(|(_, it)| is_harmless || it.is_current || is_template_proven_for(facts, it));
+    let (free, exposed): (Vec<_>, Vec<_>) =
+        useless.partition(|(at, it)| !needs_trial(facts, &decision.record, **at, it));
+    let trial = trial_pod(facts).or(free.first().map(|(at, _)| **at));
     decision
         .steps
         .extend(free.into_iter().map(|(at, _)| Step::Delete(*at)));
@@ -43,7 +42,7 @@ pub(crate) fn decide(facts: &Facts, is_lost: bool, decision: &mut Decision) {
             it.stage == Stage::Running,
         )
     });
-    match (least_useful, trial_pod(facts)) {
+    match (least_useful, trial) {
         (Some((at, _)), None) => decision.steps.push(Step::Delete(*at)),
         (Some(_), Some(trial)) => decision.waits.push(format!(
             "no further pod gets the new template until it works in {}. Correct the values. If they are right, delete the other pods one at a time",
@@ -81,14 +80,18 @@ fn trial_pod(facts: &Facts) -> Option<usize> {
     })
 }
 
-/// Whether the newest template works well enough in some pod to be given to this one.
-fn is_template_proven_for(facts: &Facts, pod: &Pod) -> bool {
+/// Whether a voter would lose a template that has worked, for one that has not come as far in any pod.
+fn needs_trial(facts: &Facts, record: &Record, at: usize, pod: &Pod) -> bool {
     let runs_voter = pod.stage == Stage::Running && may_vote(pod);
-    let proves = |current: &Pod| match runs_voter {
-        true => current.serves || !current.links.is_empty(),
-        false => current.answer.is_some(),
+    let proves = |other: &Pod| {
+        other.is_current
+            && other.running().is_some()
+            && (!runs_voter || other.serves || !other.links.is_empty())
     };
-    facts.pods.values().filter(|it| it.is_current).any(proves)
+    record.voters.contains(&at)
+        && !pod.is_current
+        && !record.unproven.contains(&pod.template)
+        && !facts.pods.values().any(proves)
 }
 
 /// A silent member may vote whatever its kubelet has reported, because reports lag.

@@ -19,6 +19,7 @@ impl World {
                 recovery: self.values.recovery,
             },
             replicas: self.values.members,
+            template: format!("{:?}", self.values.template),
             is_template_released: self.released == self.values.template,
             pods: self
                 .pods
@@ -86,6 +87,7 @@ impl World {
         let pod = &self.pods[&at];
         let reported = Pod {
             uid: pod.uid.to_string(),
+            template: format!("{:?}", pod.template),
             is_current: pod.template == self.values.template,
             is_stand_in: pod.is_stand_in,
             is_terminating: pod.is_terminating,
@@ -202,8 +204,13 @@ impl World {
         };
         let has_failed =
             self.released.is_broken && record.voters.range(..self.values.members).any(has_it);
+        let own = self.pods[&at].template;
+        let is_sound_voter = !own.is_broken
+            && record.voters.contains(&at)
+            && at < self.values.members
+            && !record.unproven.contains(&format!("{own:?}"));
         assert!(
-            !has_failed || has_it(&at) || at >= self.values.members,
+            !has_failed || !is_sound_voter,
             "a broken template spreads to etcd-{at}"
         );
     }

@@ -8,6 +8,7 @@
 mod control;
 mod events;
 mod members;
+mod templates;
 mod world;
 
 use std::collections::BTreeSet;

@@ -37,7 +37,7 @@ pub enum ChartError {
     )]
     OtherRevision(String),
     #[error(
-        "{0}. To run the pod without the controller, upgrade the release with --set members={1}"
+        "{0}. To run the pod without the controller, upgrade the release with at least --set members={1}"
     )]
     NoStandIn(String, usize),
     #[error("the pod is terminating")]

@@ -86,6 +86,7 @@ impl Objects {
         Ok(Facts {
             settings: settings.clone(),
             replicas: replicas(&self.set).min(*SIZES.end()),
+            template: text(&status["updateRevision"]).to_owned(),
             is_template_released: self.set["spec"]["updateStrategy"]["type"] == "OnDelete"
                 || status["currentRevision"] == status["updateRevision"],
             pods: join_all(pods).await.into_iter().collect(),
@@ -147,6 +148,7 @@ fn reported(object: &Value, newest_revision: &Value) -> Pod {
     ];
     Pod {
         uid: text(&metadata["uid"]).to_owned(),
+        template: text(&metadata["labels"][REVISION_LABEL]).to_owned(),
         is_current: metadata["labels"][REVISION_LABEL] == *newest_revision,
         is_stand_in: items(&metadata["ownerReferences"]).any(|it| it["kind"] == "ConfigMap"),
         is_terminating: is_terminating(object),

@@ -18,10 +18,7 @@ pub fn describe(release: &Release, step: &Step) -> String {
     match step {
         Step::ReleaseTemplate => "releasing the new template of the pods".to_owned(),
         Step::Delete(at) | Step::Evict(at) => format!("stopping {}", release.pod(*at)),
-        Step::StandIn(at) => format!(
-            "starting {} again, because it is still a voter",
-            release.pod(*at)
-        ),
+        Step::StandIn(at) => format!("starting the surplus voter {} again", release.pod(*at)),
         Step::Init => "bootstrapping the cluster".to_owned(),
         Step::Resize(voters) => format!("setting the size to {voters}"),
         Step::Leave(id) => format!("removing the member {id:x}"),

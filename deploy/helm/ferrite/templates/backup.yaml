@@ -36,7 +36,7 @@ spec:
             - /bin/sh
             - -ec
             - |
-              file=/var/lib/etcd-backup/namespace-{{ sha256sum . | trunc 16 }}
+              file=/var/lib/etcd-backup/namespace-{{ trimSuffix "/" . | sha256sum | trunc 16 }}
               [ -s "$file" ] || echo "${INSTALLED_IN:-$NAMESPACE}" >"$file"
               read -r owner <"$file"
               [ "$owner" != "$NAMESPACE" ] || exit 0

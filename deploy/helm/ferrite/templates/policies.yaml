@@ -17,6 +17,9 @@ kind: PriorityClass
 metadata:
   name: {{ quote .Values.priorityClass.name }}
   {{- include "ferrite.labels" (list $ $name "member") | nindent 2 }}
+  # The pods of another namespace may need the class, such as those from which this release was copied.
+  annotations:
+    helm.sh/resource-policy: keep
 # On a full node, pods with a lower priority are evicted first. This object is shared by all namespaces.
 value: 1000000
 description: Members of etcd
