@@ -7,7 +7,7 @@ use ferrite_proto::{LogIndex, MemberId, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::directory::Identity;
-use crate::join::rollback::Generation;
+use crate::join::rollback::{Generation, Testimony};
 use crate::orders::Orders;
 use crate::succession::{real_urls, same_urls};
 
@@ -29,8 +29,10 @@ pub struct Record {
     pub joiners: BTreeSet<MemberId>,
     /// The listed URL at which this member, while it had no leader, has seen the cluster that replaces its own.
     pub replaced_at: Option<String>,
-    /// The URL at which this member has seen that its disk is from before the cluster grew.
-    pub outgrown_at: Option<String>,
+    /// The highest generation that another process has recorded for this member, while this member has a lower one.
+    pub testimony: Testimony,
+    /// It may have served with that lower generation, and so it must not catch up.
+    pub is_outgrown: bool,
     /// The generation from which an operator has accepted a rollback of this disk.
     pub excused: Generation,
     /// The recovered clusters that do not stop this member, because an operator has said so.
@@ -149,6 +151,13 @@ impl Standing {
             .is_some_and(|last| same_urls(last, urls))
         {
             return;
+        }
+        // A sole voter that `member update` has moved needs no agreement, and may be a copy too.
+        if !self.addresses.is_empty()
+            && self.listing.voters.iter().eq([&id])
+            && self.expects(id, urls)
+        {
+            remember(&mut self.moves, random);
         }
         if self.copies.contains(&self.instance) {
             remember(&mut self.copies, random);

@@ -141,7 +141,7 @@ impl Hindrance {
                 "Mount the current volume of this member. If that is lost, run etcdutl trust with the data directory of this member and that URL, which gives this data up. That cluster needs a leader first: start its other members, or run etcdutl recover there. To keep this data instead, name this member's own peer URL; see docs/recover/copies.md"
             }
             Hindrance::RolledBack(_) => {
-                "Start the other members, or mount the current volume of this member. If the later data is lost, run etcdutl trust with the data directory and the peer URL of this member; see docs/recover/copies.md"
+                "Start the other members, or mount the current volume of this member. If they cannot return, run etcdutl trust with the data directory and the peer URL of this member; see docs/recover/copies.md"
             }
             Hindrance::Restored(_) => {
                 "Start that member. If its volume is lost, start it with an empty one, or run etcdutl trust with the data directory and the peer URL of this member; see docs/recover/kubernetes-copies.md"

@@ -1,7 +1,7 @@
 //! Finds disks that were rolled back to an earlier membership. Raft cannot if they are a quorum of it, because they need no newer member.
 //!
 //! Members record the [`Generation`] that each peer has stated at its address. A member applies a change only when it has stored the
-//! commit, so a lower generation at that address proves a rollback. A copy runs at another address, and so causes no such record.
+//! commit, so a lower generation at that address proves a rollback. The records in a copy of the cluster do not count.
 
 use std::collections::BTreeSet;
 
@@ -82,8 +82,8 @@ impl Generations {
 }
 
 /// What another process records about this member.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Testimony {
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Testimony {
     pub(crate) generation: Generation,
     /// The URL of that process.
     pub(crate) url: String,
@@ -119,14 +119,11 @@ impl<'a> Sight<'a> {
 
     /// Whether a bystander belongs to the cluster into which that of this member has grown, and not to a copy of that cluster.
     ///
-    /// A copy is a mover at first. It then has a move of all voters in its past, and lists this member's ID at another address.
+    /// A copy is a mover at first. It then has a move of all voters in its past, which this member lacks.
     fn is_successor(&self, other: &Process<'_>) -> bool {
-        let (own, its) = (&self.own.standing, &other.standing);
-        let has_same_past =
-            its.moves == own.moves && !is_other_token(self.own.token(), other.token());
+        let own = &self.own.standing;
         !other.is_misplaced()
-            && its.agreed.is_empty()
-            && (other.lists(&self.own) || has_same_past)
+            && other.standing.moves.iter().all(|it| own.moves.contains(it))
             // Several voters do not stop for a forgotten machine.
             && (own.listing.voters.len() == 1 || other.running.is_led())
     }

@@ -70,7 +70,7 @@ pub struct Search {
     /// The search ends at the first sign that this cluster was replaced, at one of these URLs.
     unless_recovered: Option<(ClusterId, Vec<String>)>,
     /// See [`Search::end_at_rollback`].
-    unless_rolled_back: Option<(MemberId, Generation, Vec<String>)>,
+    unless_rolled_back: Option<(MemberId, Generation)>,
     scopes: BTreeMap<String, Scope>,
     greetings: BTreeMap<String, Greeting>,
     led_to: BTreeSet<String>,
@@ -101,20 +101,15 @@ impl Search {
         self.unless_recovered = Some((cluster_id, listed));
     }
 
-    /// Lets a record of this member with a higher generation end the search, if it is at one of these URLs.
-    pub(crate) fn end_at_rollback(&mut self, id: MemberId, own: Generation, listed: Vec<String>) {
-        self.unless_rolled_back = Some((id, own, listed));
+    /// Lets a record of this member with a higher generation end the search.
+    pub(crate) fn end_at_rollback(&mut self, id: MemberId, own: Generation) {
+        self.unless_rolled_back = Some((id, own));
     }
 
     fn shows_rollback(&self) -> bool {
-        self.unless_rolled_back
-            .as_ref()
-            .is_some_and(|(id, own, listed)| {
-                let mut stated = listed
-                    .iter()
-                    .filter_map(|url| self.answers.get(url)?.joiner());
-                stated.any(|it| it.orders.generations.of(*id, &self.own_urls) > *own)
-            })
+        self.unless_rolled_back.is_some_and(|(id, own)| {
+            joiners(&self.answers).any(|(_, it)| it.orders.generations.of(id, &self.own_urls) > own)
+        })
     }
 
     /// Adds addresses of `--join`.

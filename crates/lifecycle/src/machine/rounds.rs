@@ -151,7 +151,7 @@ impl Machine {
         }
         if self.joins() && !self.run.has_cut_search {
             // Rolled-back members could elect a leader while they wait for a silent address.
-            search.end_at_rollback(seen.id(), Generation::of(&seen.cluster), listed.clone());
+            search.end_at_rollback(seen.id(), Generation::of(&seen.cluster));
         }
         if self.replacement().ends_round_early(seen.has_leader()) && self.record.ignored.is_empty()
         {
@@ -188,7 +188,7 @@ impl Machine {
             self.run.has_cut_search = true;
             return vec![self.search(seen)];
         }
-        self.run.considered = self.run.testimony.generation;
+        self.run.considered = self.record.testimony.generation;
         if let Some(url) = trusted {
             self.trust(url, &self.sight(seen, &own, &answers), &found.answers);
         }
@@ -241,22 +241,19 @@ impl Machine {
     fn note_rollback(&mut self, seen: &Observation, sight: &Sight<'_>) {
         self.record.orders.generations.merge(&sight.generations());
         let testimony = sight.testimony();
-        if testimony.generation > Generation::of(&seen.cluster)
-            && testimony.generation >= self.run.testimony.generation
-        {
-            self.run.testimony = testimony;
+        let own = Generation::of(&seen.cluster).max(self.record.excused);
+        if testimony.generation > own && testimony.generation >= self.record.testimony.generation {
+            self.record.testimony = testimony;
         }
-        if sight.has_quorum_before(self.run.testimony.generation)
-            && let Some(url) = self.rolled_back_at(seen)
-        {
-            self.record.outgrown_at = Some(url);
-        }
+        self.record.is_outgrown |= self.rolled_back_at(seen).is_some()
+            && sight.has_quorum_before(self.record.testimony.generation);
     }
 
     /// The URL of a process that has known this member with a later membership than its log holds.
     fn rolled_back_at(&self, seen: &Observation) -> Option<String> {
         let has_replayed = seen.leads() || seen.applied.1 >= seen.committed;
-        (has_replayed && self.is_rolled_back(&seen.cluster)).then(|| self.run.testimony.url.clone())
+        (has_replayed && self.is_rolled_back(&seen.cluster))
+            .then(|| self.record.testimony.url.clone())
     }
 
     fn replacement(&self) -> Replacement {
@@ -306,7 +303,7 @@ impl Machine {
     /// An operator names the cluster to believe by the URL of a member: this one, or one that has another leader.
     fn trust(&mut self, url: String, sight: &Sight<'_>, all: &Answers) {
         let record = &mut self.record;
-        let is_outgrown = record.outgrown_at.is_some();
+        let is_outgrown = record.is_outgrown;
         // A voter that its own cluster may need does not give its data up.
         let is_free = sight.own.standing.listing.voters.iter().eq([&sight.own.id])
             || !sight.has_own_cluster();
@@ -319,8 +316,8 @@ impl Machine {
             record
                 .ignored
                 .extend(recovered.filter_map(Answer::cluster_id));
-            record.excused = record.excused.max(self.run.testimony.generation);
-            (record.replaced_at, record.outgrown_at) = (None, None);
+            record.excused = record.excused.max(record.testimony.generation);
+            (record.replaced_at, record.testimony, record.is_outgrown) = Default::default();
             record.standing.copies.clear();
             record.is_restored = false;
         } else if others.any(|it| it.urls.contains(&url) && it.running.is_led()) {
@@ -339,7 +336,9 @@ impl Machine {
         };
         let stranger = all.iter().find(|(_, it)| is_stranger(it));
         (record.replaced_at.clone().map(Hindrance::Replaced))
-            .or(record.outgrown_at.clone().map(Hindrance::Outgrown))
+            .or(record
+                .is_outgrown
+                .then(|| Hindrance::Outgrown(record.testimony.url.clone())))
             .or_else(|| Hindrance::of(sight, &record.joiners))
             .or(self.rolled_back_at(seen).map(Hindrance::RolledBack))
             .or(sight

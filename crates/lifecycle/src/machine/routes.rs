@@ -10,7 +10,6 @@ use super::state::Machine;
 use crate::answer::{Answers, Running};
 use crate::gate::{Gate, Restraint};
 use crate::join::process::Process;
-use crate::join::rollback::Testimony;
 use crate::join::sight::Sight;
 use crate::observation::Observation;
 use crate::record::{Listing, Places, remember};
@@ -20,20 +19,16 @@ impl Machine {
     /// Records a listing. A higher index alone is worth no write.
     pub(super) fn note_listing(&mut self, listing: Listing) {
         let standing = &mut self.record.standing;
-        if listing.has_same_members(&standing.listing) {
-            return;
+        if !listing.has_same_members(&standing.listing) {
+            standing.listing = listing;
         }
-        // That was decided for the old listing.
-        self.record.outgrown_at = None;
-        standing.listing = listing;
     }
 
     /// Takes what the member's own log has told it.
     pub(super) fn follow_log(&mut self, seen: &Observation) {
         self.record.owner = Some(seen.identity);
-        if self.run.testimony != Testimony::default() && !self.is_rolled_back(&seen.cluster) {
-            // The member has found the later membership in its own log.
-            (self.record.outgrown_at, self.run.testimony) = Default::default();
+        if !self.is_rolled_back(&seen.cluster) {
+            (self.record.testimony, self.record.is_outgrown) = Default::default();
         }
         self.record.is_restored &= seen.settled_leader().is_none();
         self.note_listing(self.listing(seen.id(), &seen.cluster, seen.applied.1));
@@ -72,9 +67,7 @@ impl Machine {
     /// Takes what the processes of the own cluster and history have answered.
     pub(super) fn follow_answers(&mut self, seen: &Observation, own: &Running, answers: &Answers) {
         let sight = self.sight(seen, own, answers);
-        let informant = sight
-            .informant()
-            .filter(|_| self.record.outgrown_at.is_none());
+        let informant = sight.informant().filter(|_| !self.record.is_outgrown);
         if let Some(its) = informant.map(|it| &it.standing) {
             if its.listing.index > sight.own.standing.listing.index {
                 self.note_listing(its.listing.clone());

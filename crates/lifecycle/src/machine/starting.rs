@@ -310,10 +310,11 @@ impl Machine {
             return;
         }
         if !record.belongs_to(identity) {
-            (record.standing, record.outgrown_at, record.trusted) = Default::default();
+            (record.standing, record.trusted) = Default::default();
         }
         if !record.belongs_to(identity) || entered.is_some() {
             (record.orders.generations, record.excused) = Default::default();
+            (record.testimony, record.is_outgrown) = Default::default();
         }
         if let Some(entered) = entered {
             // The log has an entry for each member.

@@ -16,7 +16,7 @@ use crate::gate::Gate;
 use crate::join::health::Health;
 use crate::join::hindrance::Hindrance;
 use crate::join::replacement::Replacement;
-use crate::join::rollback::{Generation, Testimony};
+use crate::join::rollback::Generation;
 use crate::observation::Observation;
 use crate::orders::Orders;
 use crate::record::{Listing, Places, Record, Standing};
@@ -66,9 +66,7 @@ pub(super) struct RunState {
     pub(super) next_goal: Option<LogIndex>,
     /// What the last search has shown of a recovery. Only the record says whether the member stays out.
     pub(super) sighting: Replacement,
-    /// The highest generation that another process has recorded for this member, while this member has a lower one.
-    pub(super) testimony: Testimony,
-    /// That generation, once a whole search has shown whether the member must stay out.
+    /// The generation of the testimony, once a whole search has shown whether the member must stay out.
     pub(super) considered: Generation,
     /// A search has ended before all answers had come.
     pub(super) has_cut_search: bool,
@@ -139,12 +137,12 @@ impl Machine {
     /// Whether the member stays out of its cluster, because writes there would be lost.
     pub(super) fn stays_out(&self) -> bool {
         let record = &self.record;
-        record.replaced_at.is_some() || record.outgrown_at.is_some() || record.trusted.is_some()
+        record.replaced_at.is_some() || record.is_outgrown || record.trusted.is_some()
     }
 
     /// Whether the member has had a later membership than this applied one. That ends when it has caught up.
     pub(super) fn is_rolled_back(&self, applied: &Cluster) -> bool {
-        Generation::of(applied).max(self.record.excused) < self.run.testimony.generation
+        Generation::of(applied).max(self.record.excused) < self.record.testimony.generation
     }
 
     /// With which processes the member exchanges raft messages.

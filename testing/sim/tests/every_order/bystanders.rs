@@ -403,7 +403,8 @@ impl Bystanders {
         };
         require(!own.has_ended, at, "believes that it was removed")?;
         require(
-            machine.record().replaced_at.is_none() && machine.record().outgrown_at.is_none(),
+            machine.record().replaced_at.is_none()
+                && machine.record().testimony == Default::default(),
             at,
             "stays out of its cluster",
         )?;
@@ -450,15 +451,15 @@ impl Bystanders {
         if !(has_unseen_copy && matches!(self.scene, Scene::Drill | Scene::Capture)) {
             out.faults.push(((at, "is killed"), killed));
         }
-        let own = &state.processes[at];
+        let (own, last) = (&state.processes[at], MemberId(self.voters as u64));
         if !is_protected
             && self.scene == Scene::Drill
             && own.leader == Some(at)
-            && own.id != MemberId(1)
-            && !self.cluster(own).is_removed(MemberId(1))
+            && own.id != last
+            && !self.cluster(own).is_removed(last)
         {
             let mut next = state.clone();
-            self.propose(&mut next.processes[at], Change::Remove(MemberId(1), None));
+            self.propose(&mut next.processes[at], Change::Remove(last, None));
             out.faults.push(((at, "removes a member"), next));
         }
     }

@@ -86,9 +86,13 @@ async fn the_first_machine_keeps_its_data_on_a_command() {
     roll_back(&cluster, 0);
     cluster.member(0).start();
     stays_out(&cluster, 0).await;
+    kill(&cluster, &[0, 1, 2]);
+    cluster.member(0).start();
     trusts(&cluster, 0, 0);
     kill(&cluster, &[0]);
-    cluster.member(0).start();
+    start(&cluster, &[1, 2], &[]);
+    put_until_accepted(&cluster.client(1), "later").await;
+    start(&cluster, &[0], &[]);
     serve(&cluster, &[0], "other", "later").await;
 }
 

@@ -391,3 +391,19 @@ async fn a_sole_voter_ignores_its_clone_that_lists_it_beside_a_second_voter() {
     cluster.member(0).start();
     serve(&cluster, &[0], "other", "drill").await;
 }
+
+#[tokio::test]
+async fn a_sole_voter_moves_to_the_address_at_which_its_drill_has_grown() {
+    let _shared = beside_others().await;
+    let cluster = machines(4).build();
+    start(&cluster, &[0], &["--auto-init", "--cluster-size=1"]);
+    put_until_accepted(&cluster.client(0), "production").await;
+    kill(&cluster, &[0]);
+    copy(cluster.member(0).data_dir(), cluster.member(1).data_dir());
+    start(&cluster, &[1, 2, 3], &[]);
+    vote(&cluster, &[2, 1, 3]).await;
+    put_until_accepted(&cluster.client(3), "drill").await;
+    kill(&cluster, &[1]);
+    start_at(&cluster, 0, cluster.member(1).peer_url(), &[]);
+    serve(&cluster, &[0], "production", "drill").await;
+}
