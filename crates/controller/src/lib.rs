@@ -72,6 +72,8 @@ pub struct Decision {
 pub struct Controller {
     decided_at: Duration,
     down_since: Option<Duration>,
+    /// The cluster is down, and no template explains that.
+    stuck_since: Option<Duration>,
     settled_since: Option<Duration>,
 }
 
@@ -85,7 +87,7 @@ impl Controller {
     /// Decides a round. The `stored` record was read before the facts, and is `None` if there is none.
     pub fn decide(&mut self, facts: &Facts, stored: Option<&Record>, now: Duration) -> Decision {
         if now.saturating_sub(std::mem::replace(&mut self.decided_at, now)) > GAP_MAX {
-            (self.down_since, self.settled_since) = (None, None);
+            (self.down_since, self.stuck_since, self.settled_since) = (None, None, None);
         }
         let is_down =
             facts.replicas > 0 && !facts.pods.values().any(|it| it.has_leader || it.is_ready);
@@ -101,7 +103,12 @@ impl Controller {
         };
         decision.record.learn(facts);
         decision.record.note_templates(facts);
-        if !recovery::decide(facts, is_lost, &mut decision) {
+        let suspects_template = recovery::suspects_template(facts, &decision.record);
+        if is_lost && suspects_template && decision.record.cluster_id.is_some() {
+            decision.waits.push("there is no leader, and no member has started with a new template. If this lasts, correct the values or roll back. No recovery begins until then".into());
+        }
+        let needs_recovery = lasts(&mut self.stuck_since, is_down && !suspects_template, now);
+        if !recovery::decide(facts, needs_recovery, &mut decision) {
             beginning::decide(facts, &mut decision);
             size::decide(facts, is_lost, &mut decision);
             rollout::decide(facts, is_lost, &mut decision);

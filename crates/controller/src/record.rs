@@ -83,7 +83,7 @@ impl Record {
         if facts.troubles().is_empty() {
             self.unproven.clear();
         }
-        if !facts.pods.values().any(|it| it.is_current) {
+        if !facts.pods.is_empty() && !facts.pods.values().any(|it| it.is_current) {
             self.unproven.insert(facts.template.clone());
         }
     }

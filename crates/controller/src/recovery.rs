@@ -82,13 +82,6 @@ fn take_order(facts: &Facts, is_lost: bool, decision: &mut Decision) {
         ));
         return;
     }
-    if let Some(at) = victim_of_template(facts) {
-        decision.waits.push(format!(
-            "there is no leader, and {} has crashed with the new template. Correct the values or roll back, because a recovery would give that template to all pods",
-            facts.pod_name(at)
-        ));
-        return;
-    }
     if let Some(order) = order.filter(|it| it.survivor == best && best < facts.replicas) {
         record.past_orders.insert(order);
         record.is_confirmed = true;
@@ -118,11 +111,13 @@ fn take_order(facts: &Facts, is_lost: bool, decision: &mut Decision) {
     ));
 }
 
-/// A pod that has crashed with the newest template, if no pod answers with it.
-fn victim_of_template(facts: &Facts) -> Option<usize> {
-    let current = || facts.pods.iter().filter(|(_, it)| it.is_current);
-    let (at, _) = current().find(|(_, it)| it.has_crashed)?;
-    current().all(|(_, it)| it.answer.is_none()).then_some(*at)
+/// Whether a template has started in no pod. It may be the cause of the outage, and a recovery gives the newest one to all pods.
+pub(crate) fn suspects_template(facts: &Facts, record: &Record) -> bool {
+    record.unproven.iter().any(|template| {
+        let pods = || facts.pods.values().filter(|it| it.template == *template);
+        (*template == facts.template || pods().next().is_some())
+            && pods().all(|it| it.answer.is_none())
+    })
 }
 
 /// The values that give an order. The chart refuses a survivor outside the stateful set.

@@ -30,7 +30,7 @@ pub(crate) fn decide(facts: &Facts, is_lost: bool, decision: &mut Decision) {
     });
     let (free, exposed): (Vec<_>, Vec<_>) =
         useless.partition(|(at, it)| !needs_trial(facts, &decision.record, **at, it));
-    let trial = trial_pod(facts).or(free.first().map(|(at, _)| **at));
+    let trial = trial_pod(facts, &decision.record).or(free.first().map(|(at, _)| **at));
     decision
         .steps
         .extend(free.into_iter().map(|(at, _)| Step::Delete(*at)));
@@ -70,9 +70,9 @@ pub(crate) fn decide(facts: &Facts, is_lost: bool, decision: &mut Decision) {
     }
 }
 
-/// A pod that has the newest template, or is about to get it.
-fn trial_pod(facts: &Facts) -> Option<usize> {
-    (0..facts.replicas).find(|at| {
+/// A voter that has the newest template, or is about to get it.
+fn trial_pod(facts: &Facts, record: &Record) -> Option<usize> {
+    record.voters.range(..facts.replicas).copied().find(|at| {
         facts
             .pods
             .get(at)

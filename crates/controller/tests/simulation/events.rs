@@ -274,6 +274,15 @@ impl World {
             .or(self.advised("the other pods wait until etcd-"))
         {
             self.delete_claim(at);
+        } else if self
+            .advised("until it works in etcd-")
+            .is_some_and(|at| self.voter(at).is_none())
+        {
+            // A pod without its data cannot prove the template.
+            let newest = self.values.template;
+            self.pods
+                .values_mut()
+                .for_each(|it| it.is_terminating |= it.template != newest);
         } else if let Some(cluster) = self.serving() {
             // A member with the data of another cluster states that as its reason.
             for at in self.pods.clone().into_keys() {

@@ -66,5 +66,5 @@ fn a_member_without_its_data_proves_no_template() {
     };
     let decision = decide(crashed("good"), outside);
     assert_eq!(decision.steps, []);
-    assert!(decision.waits[0].contains("no further pod"));
+    assert!(decision.waits.concat().contains("no further pod"));
 }

@@ -7,6 +7,7 @@ use ferrite_cli::environment::variable;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_controller::Record;
 use ferrite_controller::preparation::{self, Preparation, Volume};
+use ferrite_datadir::orders_file;
 use ferrite_membership::ClusterId;
 use ferrite_salvage::log;
 use ferrite_salvage::restore::random_token;
@@ -130,8 +131,12 @@ fn inspect(data: &Path) -> Result<Volume> {
     {
         return Ok(Volume::Empty);
     }
+    // The beginning of the log may be damaged.
+    let recorded = || Some(orders_file::peek(&data.join("member"))?.cluster_id);
     Ok(Volume::Used(
-        Wal::read_metadata(&wal).map(|it| ClusterId(it.cluster_id)),
+        Wal::read_metadata(&wal)
+            .map(|it| ClusterId(it.cluster_id))
+            .or_else(recorded),
     ))
 }
 

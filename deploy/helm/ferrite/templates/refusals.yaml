@@ -34,7 +34,7 @@
 {{- fail (printf "%s follows from the value `members`" .) -}}
 {{- end -}}
 {{- if and ($.Values.recovery).survivor (regexMatch "^--(data|wal)-dir" .) -}}
-{{- fail (printf "recovery.survivor needs the chart's own directories, and not %s. Restore a backup instead" .) -}}
+{{- fail (printf "recovery.survivor needs the chart's own directories, and not %s. Remove that flag if it is new, or restore a backup" .) -}}
 {{- end -}}
 {{- end -}}
 {{- with (.Values.recovery).survivor -}}

@@ -20,6 +20,9 @@ fn advice(namespace: &Namespace) -> String {
 fn a_lost_quorum_is_recovered_once_and_an_old_volume_returns() {
     let namespace = Namespace::with_release("");
     let attach = namespace.detach("etcd-2");
+    // Without the beginning of its log, another file must name the cluster of this volume.
+    let log = namespace.volume("data-etcd-2") + ".away/data/member/wal";
+    success(namespace.shell(&format!("shred --size=16K {log}/*.wal")));
     namespace.lose_volumes(&["etcd-0"]);
     assert_eq!(
         advice(&namespace),

@@ -70,9 +70,13 @@ fn a_wrong_flag_reaches_no_further_pod_while_a_second_member_hangs() {
     namespace.until(good[1], "etcdctl put colour green");
     assert_eq!(namespace.uids(&good.join(" ")), uids);
 
-    // The correction reaches all pods, although none of them can serve alone.
-    success(namespace.kubectl("delete pods --selector=app=etcd"));
-    success(namespace.helm(&format!("rollback etcd 1 {WAIT}")));
+    // The correction brings the quorum back, so the order to recover is dropped.
+    let voters = namespace.until(good[1], "etcdctl member list");
+    success(namespace.kubectl(&format!("delete pod {}", good[0])));
+    namespace.set(&format!("recovery.survivor={}", good[1]));
+    namespace.status("No recovery begins");
+    namespace.upgrade("extraArgs={--log-level=info}");
+    assert_eq!(namespace.until(good[1], "etcdctl member list"), voters);
     namespace.assert_cluster(3, "green");
 }
 
