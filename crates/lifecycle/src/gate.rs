@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ferrite_membership::Cluster;
 use ferrite_proto::MemberId;
 
+use crate::generation::Generation;
 use crate::history::Introduction;
-use crate::join::rollback::Generation;
 use crate::record::Places;
 use crate::succession::{is_misplaced, real_urls, same_urls};
 

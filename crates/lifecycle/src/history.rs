@@ -10,7 +10,7 @@ use ferrite_membership::{Cluster, Member};
 use ferrite_proto::{MemberId, Revision};
 use serde::{Deserialize, Serialize};
 
-use crate::join::rollback::Generation;
+use crate::generation::Generation;
 use sha1::{Digest, Sha1};
 
 /// The revision of a store without any write.

@@ -28,6 +28,7 @@ pub mod answer;
 pub mod directory;
 pub mod flags;
 pub mod gate;
+pub mod generation;
 pub mod history;
 pub mod join;
 pub mod log_segments;

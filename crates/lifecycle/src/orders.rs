@@ -7,7 +7,7 @@ use ferrite_membership::ClusterId;
 use ferrite_proto::{LogIndex, MemberId};
 use serde::{Deserialize, Serialize};
 
-use crate::join::rollback::Generations;
+use crate::generation::Generations;
 
 /// The sizes of a cluster. More voters only make each write slower.
 pub const SIZES: RangeInclusive<usize> = 1..=9;

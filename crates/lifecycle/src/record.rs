@@ -7,7 +7,7 @@ use ferrite_proto::{LogIndex, MemberId, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::directory::Identity;
-use crate::join::rollback::{Generation, Testimony};
+use crate::generation::{Generation, Testimony};
 use crate::orders::Orders;
 use crate::succession::{real_urls, same_urls};
 

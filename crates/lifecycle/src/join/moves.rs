@@ -104,7 +104,7 @@ impl<'a> Sight<'a> {
         })
     }
 
-    /// Whether this member stays at its address, and sees the original of a voter that the agreed move takes elsewhere.
+    /// Whether this member stays at its address, and sees a voter at the address from which the agreed move takes it.
     ///
     /// A mover keeps its agreement. Its vote may have elected a member that stays, which then has an entry and cannot go back.
     pub(crate) fn has_original_of_agreed_mover(&self) -> bool {

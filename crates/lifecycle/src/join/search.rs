@@ -9,8 +9,8 @@ use ferrite_membership::ClusterId;
 use ferrite_proto::MemberId;
 
 use super::replacement::announces;
-use super::rollback::Generation;
 use crate::answer::{Answer, Answers, Joiner, Starting};
+use crate::generation::Generation;
 use crate::succession::{real_urls, same_urls};
 
 /// Most URLs in one round. An answer can name any number.
