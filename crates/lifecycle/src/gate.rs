@@ -39,8 +39,10 @@ pub struct Gate {
     pub(crate) vouched: BTreeSet<MemberId>,
     /// What this member records for the listed ones.
     pub(crate) generations: BTreeMap<MemberId, Generation>,
-    /// Up to this generation, a record of this member holds no news: the member is restrained, or an operator has excused it.
+    /// Up to this generation, a record of this member holds no news, because the member is restrained.
     pub(crate) considered: Generation,
+    /// See [`Standing::excused`](crate::record::Standing::excused).
+    pub(crate) excused: Generation,
 }
 
 impl Gate {
@@ -76,7 +78,9 @@ impl Gate {
     }
 
     fn generation(&self, cluster: &Cluster) -> Generation {
-        Generation::of(cluster).max(self.considered)
+        Generation::of(cluster)
+            .plus(self.excused)
+            .max(self.considered)
     }
 
     /// Whether the sender or this member is rolled back, and does not know it. That member then asks the other one.

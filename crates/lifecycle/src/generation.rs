@@ -21,6 +21,14 @@ impl Generation {
         Generation(members + voters + 3 * removed)
     }
 
+    pub(crate) fn plus(self, other: Generation) -> Generation {
+        Generation(self.0.saturating_add(other.0))
+    }
+
+    pub(crate) fn minus(self, other: Generation) -> Generation {
+        Generation(self.0.saturating_sub(other.0))
+    }
+
     pub(crate) fn of(cluster: &Cluster) -> Generation {
         Generation::new(
             cluster.members.len(),
@@ -36,6 +44,7 @@ pub(crate) struct Stated {
     pub(crate) generation: Generation,
     pub(crate) id: MemberId,
     pub(crate) address: u64,
+    pub(crate) instance: u64,
     pub(crate) token: Option<u64>,
 }
 
@@ -91,6 +100,7 @@ mod tests {
             generation: Generation(generation),
             id: MemberId(id),
             address: address_of(&[]),
+            instance: 0,
             token: None,
         }]))
     }

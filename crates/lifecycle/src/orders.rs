@@ -58,7 +58,7 @@ pub struct Orders {
     /// Those IDs, each with a peer URL at which the survivor has first run. Ferrite 0.3.0 records none.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub recovered_at: BTreeSet<(ClusterId, String)>,
-    /// The memberships that the members have had.
+    /// The memberships that the members have had. They are taken only from a member with the same past, and not by [`Orders::merge`].
     #[serde(skip_serializing_if = "Generations::is_empty")]
     pub generations: Generations,
 }
@@ -70,7 +70,6 @@ impl Orders {
         self.admitted.extend(&other.admitted);
         self.recovered_from.extend(&other.recovered_from);
         self.recovered_at.extend(other.recovered_at.iter().cloned());
-        self.generations.merge(&other.generations);
     }
 
     /// Sets a size that outranks the known one. `index` is committed.

@@ -33,8 +33,6 @@ pub struct Record {
     pub testimony: Testimony,
     /// It may have served with that lower generation, and so it must not catch up.
     pub is_outgrown: bool,
-    /// The generation from which an operator has accepted a rollback of this disk.
-    pub excused: Generation,
     /// The recovered clusters that do not stop this member, because an operator has said so.
     pub ignored: BTreeSet<ClusterId>,
     /// A URL of the cluster for which an operator has given this log up.
@@ -120,6 +118,8 @@ pub struct Standing {
     pub moves: Vec<u64>,
     /// The peer URLs at which it has run since it last was in its place. The current ones come last.
     pub addresses: Vec<Vec<String>>,
+    /// The generations that it has lost in rollbacks which an operator has accepted.
+    pub excused: Generation,
     /// A random number for this directory at its current address.
     pub instance: u64,
     /// The instances that it has seen beside their originals. Its own may be among them.
@@ -127,6 +127,16 @@ pub struct Standing {
 }
 
 impl Standing {
+    /// Its generation with this applied membership.
+    pub(crate) fn generation(&self, applied: &Cluster) -> Generation {
+        Generation::of(applied).plus(self.excused)
+    }
+
+    /// Whether its past has each move of all voters that the other one's has. A copy of its cluster has a further one.
+    pub(crate) fn has_moves_of(&self, other: &Standing) -> bool {
+        other.moves.iter().all(|it| self.moves.contains(it))
+    }
+
     /// The URLs at which it expects a member.
     pub(crate) fn place(&self, id: MemberId) -> Option<&Vec<String>> {
         let listed = self.listing.places.get(&id)?;

@@ -53,8 +53,22 @@ impl<'a> Sight<'a> {
             // Ferrite 0.3.0 does not state what it has learned of members that are not in its log.
             let is_mutual = self.own.accepts(it)
                 && (it.accepts(&self.own) || (it.is_older() && it.is_misplaced()));
-            it.id == id && it.joins() && is_mutual && (self.own.lists(it) || !is_occupied)
+            it.id == id
+                && it.joins()
+                && is_mutual
+                && (self.own.lists(it) || (!is_occupied && !self.has_run_in_copy(it)))
         })
+    }
+
+    /// Whether a process has completed a move of all voters that this member knows neither by its digest nor by its result. Ferrite
+    /// 0.3.0 stores no digests.
+    fn has_run_in_copy(&self, other: &Process<'_>) -> bool {
+        let own = &self.own.standing;
+        other.standing.agreed.is_empty()
+            && !own.has_moves_of(&other.standing)
+            && own
+                .place(other.id)
+                .is_some_and(|urls| is_misplaced(&other.running.cluster, other.id, urls))
     }
 
     /// The move of all voters that is possible and needed.

@@ -8,60 +8,67 @@ use ferrite_injected_bugs::injected_bug;
 use super::addresses::address_of;
 use super::process::Process;
 use super::sight::Sight;
+use crate::answer::Joiner;
 use crate::flags::is_other_token;
 use crate::generation::{Generation, Generations, Stated, Testimony};
 
 impl<'a> Sight<'a> {
-    /// A witness and other programs may state a change before they have stored its commit.
-    fn recorded_peers(&self) -> impl Iterator<Item = &Process<'a>> {
-        self.peers().filter(|it| {
-            it.running.joiner.as_ref().is_some_and(|it| !it.is_witness) && !it.is_older()
-        })
+    fn peers_with_same_past(&self) -> impl Iterator<Item = (&Process<'a>, &Joiner)> {
+        let peers = self
+            .peers()
+            .filter(|it| self.own.standing.has_moves_of(&it.standing));
+        peers.filter_map(|it| Some((it, it.running.joiner.as_deref()?)))
     }
 
-    /// What the peers of this member state.
+    /// What the peers of this member state about themselves, and what they record.
     pub(crate) fn generations(&self) -> Generations {
-        let stated = |it: &Process<'_>| Stated {
-            generation: Generation::of(&it.running.cluster),
-            id: it.id,
-            address: address_of(&it.urls),
-            token: it.token(),
-        };
-        Generations(self.recorded_peers().map(stated).collect())
+        let mut all = Generations::default();
+        for (peer, joiner) in self.peers_with_same_past() {
+            // These may state a change before they have stored its commit.
+            if !joiner.is_witness && !peer.is_older() {
+                all.0.insert(Stated {
+                    generation: peer.standing.generation(&peer.running.cluster),
+                    id: peer.id,
+                    address: address_of(&peer.urls),
+                    instance: peer.standing.instance,
+                    token: peer.token(),
+                });
+            }
+            all.merge(&joiner.orders.generations);
+        }
+        all
     }
 
     /// Whether a peer will state a higher generation when it has applied what this member has.
     pub(crate) fn awaits_generation(&self) -> bool {
-        self.recorded_peers().any(|it| {
+        self.peers_with_same_past().any(|(it, _)| {
             let (own, its) = (&self.own.running, &it.running);
             Generation::of(&its.cluster) < Generation::of(&own.cluster)
                 && its.role().map(|it| it.applied) < own.role().map(|it| it.applied)
         })
     }
 
-    /// Whether a bystander belongs to the cluster into which that of this member has grown, and not to a copy of that cluster.
+    /// Whether a record of this member's ID and address is about this disk, and comes from its cluster and not from a copy.
     ///
-    /// A copy is a mover at first. It then has a move of all voters in its past, which this member lacks.
-    fn is_successor(&self, other: &Process<'_>) -> bool {
-        let own = &self.own.standing;
-        !other.is_misplaced()
-            && other.standing.moves.iter().all(|it| own.moves.contains(it))
+    /// A copy is a mover at first. It then has a move of all voters in its past, which has taken this ID to another directory.
+    fn believes(&self, source: &Process<'_>, record: &Stated) -> bool {
+        let own = &self.own;
+        let has_stayed = source.lists(own) && record.instance == own.standing.instance;
+        let is_later_member = !source.is_misplaced()
+            // With another token, the record may be that of a copy with the same URLs in another network.
+            && !is_other_token(own.token(), record.token)
             // Several voters do not stop for a forgotten machine.
-            && (own.listing.voters.len() == 1 || other.running.is_led())
+            && (own.standing.listing.voters.len() == 1 || source.running.is_led());
+        (own.standing.has_moves_of(&source.standing) || has_stayed)
+            && (own.lists(source) || is_later_member)
     }
 
-    /// The highest generation that the listed members and their successors record for this one.
+    /// The highest generation that its cluster records for this member.
     pub(crate) fn testimony(&self) -> Testimony {
         let own = &self.own;
-        // Until it has a mark, a restore has the history of each earlier restore of its snapshot.
-        if own.running.history.is_new_restore() || injected_bug!("rolled-back-voter-serves") {
-            return Testimony::default();
-        }
         let of = |source: &Process<'_>| {
-            // A record with another token may be that of a copy with the same URLs in another network.
             let counts = |it: &&Stated| {
-                own.lists(source)
-                    || (self.is_successor(source) && !is_other_token(own.token(), it.token))
+                self.believes(source, it) && !injected_bug!("rolled-back-voter-serves")
             };
             let records = &source.running.joiner.as_ref()?.orders.generations;
             let generation = records
@@ -84,7 +91,8 @@ impl<'a> Sight<'a> {
 
     /// Whether this member may have served with voters that are all below this generation.
     pub(crate) fn has_quorum_before(&self, generation: Generation) -> bool {
-        let is_earlier = |it: &&Process<'_>| Generation::of(&it.running.cluster) < generation;
+        let is_earlier =
+            |it: &&Process<'_>| self.own.standing.generation(&it.running.cluster) < generation;
         let earlier = || self.peers().chain([&self.own]).filter(is_earlier);
         let voters = || self.own.running.cluster.voters();
         let count = voters()

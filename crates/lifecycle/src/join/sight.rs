@@ -72,6 +72,14 @@ impl<'a> Sight<'a> {
         tokens.extend(own.token());
         let (foreign, others) = all.into_iter().partition(|it| match is_barred {
             true => it.token() != own.token(),
+            // A drill may run at a listed address.
+            false
+                if own.lists(it)
+                    && it.standing.agreed.is_empty()
+                    && !own.standing.has_moves_of(&it.standing) =>
+            {
+                is_other_token(it.token(), own.token())
+            }
             false => it.joins() && !own.lists(it) && is_other_token(it.token(), tokens.clone()),
         });
         Sight {
@@ -119,9 +127,7 @@ impl<'a> Sight<'a> {
             .filter(|(url, _)| matches!(self.answers.get(*url), Some(Answer::Starting(_))));
         let (_, mover) = starting.find(|(_, it)| {
             let belongs = |its: &Standing| {
-                its.agreed.is_empty()
-                    && its.place(id) == own.place(id)
-                    && its.moves.iter().all(|it| own.moves.contains(it))
+                its.agreed.is_empty() && its.place(id) == own.place(id) && own.has_moves_of(its)
             };
             it.identity.is_some_and(|it| it.member_id == id)
                 && it.standing.as_ref().is_some_and(belongs)
@@ -227,8 +233,7 @@ impl<'a> Sight<'a> {
             self.own.is_misplaced() && its.place(self.own.id).is_some() && its.moves == own.moves;
         (other.accepts(&self.own) || was_updated)
             && its.listing.continues(&own.listing)
-            && (own.moves.iter().all(|it| its.moves.contains(it))
-                || injected_bug!("moves-are-not-compared"))
+            && (its.has_moves_of(own) || injected_bug!("moves-are-not-compared"))
     }
 
     /// A voter of the agreed move that has a leader without that agreement. It has completed the move, or the move has never begun.

@@ -11,7 +11,6 @@ use super::event::{Action, Event, Task, Work};
 use super::state::{Machine, Phase};
 use super::tasks::of_own_history;
 use crate::answer::{Answer, Answers};
-use crate::generation::Generation;
 use crate::join::admission::newcomer;
 use crate::join::hindrance::Hindrance;
 use crate::join::replacement::{Replacement, announces, has_leader, recovered_at};
@@ -151,7 +150,7 @@ impl Machine {
         }
         if self.joins() && !self.run.has_cut_search {
             // Rolled-back members could elect a leader while they wait for a silent address.
-            search.end_at_rollback(seen.id(), Generation::of(&seen.cluster));
+            search.end_at_rollback(seen.id(), standing.generation(&seen.cluster));
         }
         if self.replacement().ends_round_early(seen.has_leader()) && self.record.ignored.is_empty()
         {
@@ -239,9 +238,13 @@ impl Machine {
     }
 
     fn note_rollback(&mut self, seen: &Observation, sight: &Sight<'_>) {
+        // Until it has a mark, a restore has the history of each earlier restore of its snapshot.
+        if seen.identity.history.is_new_restore() {
+            return;
+        }
         self.record.orders.generations.merge(&sight.generations());
         let testimony = sight.testimony();
-        let own = Generation::of(&seen.cluster).max(self.record.excused);
+        let own = self.record.standing.generation(&seen.cluster);
         if testimony.generation > own && testimony.generation >= self.record.testimony.generation {
             self.record.testimony = testimony;
         }
@@ -316,7 +319,11 @@ impl Machine {
             record
                 .ignored
                 .extend(recovered.filter_map(Answer::cluster_id));
-            record.excused = record.excused.max(record.testimony.generation);
+            let lost = record
+                .testimony
+                .generation
+                .minus(record.standing.generation(&sight.own.running.cluster));
+            record.standing.excused = record.standing.excused.plus(lost);
             (record.replaced_at, record.testimony, record.is_outgrown) = Default::default();
             record.standing.copies.clear();
             record.is_restored = false;

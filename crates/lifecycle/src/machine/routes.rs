@@ -72,8 +72,9 @@ impl Machine {
             if its.listing.index > sight.own.standing.listing.index {
                 self.note_listing(its.listing.clone());
             }
-            self.record.standing.agreed.clear();
-            if its.agreed.is_empty() {
+            // Only a move that is still agreed may never have begun. Any other one stays in the past of this log.
+            let was_agreed = !std::mem::take(&mut self.record.standing.agreed).is_empty();
+            if its.agreed.is_empty() && (was_agreed || its.has_moves_of(&self.record.standing)) {
                 self.record.standing.moves.clone_from(&its.moves);
             }
         }
@@ -112,10 +113,13 @@ impl Machine {
         if let Some(leader) = sight
             .peers()
             .find(|it| it.id == seen.leader && it.running.is_led())
+        // A leader without any may have lost them under Ferrite 0.3.0.
+        && !leader.standing.moves.is_empty()
         {
-            for digest in &leader.standing.moves {
-                remember(&mut self.record.standing.moves, *digest);
-            }
+            self.record
+                .standing
+                .moves
+                .clone_from(&leader.standing.moves);
         }
         self.note_flags(&sight);
     }
@@ -188,7 +192,7 @@ impl Machine {
                 true => Restraint::NoLeadership,
                 false => Restraint::None,
             };
-            gate.considered = self.record.excused.max(self.run.considered);
+            (gate.considered, gate.excused) = (self.run.considered, standing.excused);
             let recorded =
                 |(id, urls): (_, &Vec<_>)| (id, self.stored.orders.generations.of(id, urls));
             gate.generations = standing.places().map(recorded).collect();

@@ -142,7 +142,7 @@ impl Machine {
 
     /// Whether the member has had a later membership than this applied one. That ends when it has caught up.
     pub(super) fn is_rolled_back(&self, applied: &Cluster) -> bool {
-        Generation::of(applied).max(self.record.excused) < self.record.testimony.generation
+        self.record.standing.generation(applied) < self.record.testimony.generation
     }
 
     /// With which processes the member exchanges raft messages.

@@ -44,10 +44,6 @@ impl Machine {
             (it.orders(), it.size())
         });
         self.record.orders.merge(&orders);
-        if seen.identity.history.is_new_restore() {
-            // They may be from an earlier restore of the same snapshot.
-            self.record.orders.generations = Default::default();
-        }
         self.run.size = Some(size);
         self.note_flags(&self.sight(seen, &self.statement(seen), &answers));
     }

@@ -407,3 +407,32 @@ async fn a_sole_voter_moves_to_the_address_at_which_its_drill_has_grown() {
     start_at(&cluster, 0, cluster.member(1).peer_url(), &[]);
     serve(&cluster, &[0], "production", "drill").await;
 }
+
+#[tokio::test]
+async fn a_member_of_a_drill_does_not_replace_a_voter_of_a_cluster_that_has_moved_beside_it() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(7)).await;
+    copy_voters(&cluster);
+    start(&cluster, &[3, 4, 5], &[]);
+    let urls = [3, 4, 5].map(|at| cluster.member(at).peer_url());
+    members_until(&cluster, 5, |all| {
+        all.iter().all(|it| urls.contains(&&*it.peer_urls[0]))
+    })
+    .await;
+    put_until_accepted(&cluster.client(5), "drill").await;
+    start(&cluster, &[0, 1, 2], &[]);
+    for _ in 0..50 {
+        put_until_accepted(&cluster.client(0), "production").await;
+    }
+    kill(&cluster, &[3, 4]);
+    for (at, url) in urls[..2].iter().enumerate() {
+        kill(&cluster, &[at]);
+        start_at(&cluster, at, url, &[]);
+        put_until_accepted(&cluster.client(at), "moved").await;
+    }
+    says(&cluster, 5, "another process runs there").await;
+    kill(&cluster, &[2]);
+    start(&cluster, &[6], &[]);
+    vote(&cluster, &[0, 1, 6]).await;
+    serve(&cluster, &[0, 1, 6], "production", "drill").await;
+}
