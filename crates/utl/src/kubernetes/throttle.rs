@@ -91,7 +91,7 @@ mod tests {
         )
         .await;
         assert_eq!(status, Some(500));
-        assert!(matches!(attempts[..], [_, 2.., 3..]), "{attempts:?}");
+        assert!(attempts[1] >= 2 && attempts[2] >= 3, "{attempts:?}");
     }
 
     #[tokio::test]

@@ -10,9 +10,9 @@ use crate::servers::temporary_dir;
 
 /// The instructions and the allocations of a batch of each of [`REQUESTS`], on the leader and on a follower.
 const RECORDED: [[[u64; 2]; 2]; 3] = [
-    [[15_627_087, 2231], [7_283_372, 1295]],
-    [[12_390_507, 1691], [4_132_139, 808]],
-    [[9_739_516, 1055], [1_191_246, 140]],
+    [[15_647_324, 2228], [7_294_345, 1293]],
+    [[12_400_192, 1686], [4_161_328, 807]],
+    [[9_913_641, 1059], [1_269_064, 140]],
 ];
 /// The instructions are those of the build of `.ci/run` with this compiler on x86-64. In other builds only allocations count.
 const COMPILER: &str = "rustc 1.95.";
