@@ -39,10 +39,8 @@ pub struct Gate {
     pub(crate) vouched: BTreeSet<MemberId>,
     /// What this member records for the listed ones.
     pub(crate) generations: BTreeMap<MemberId, Generation>,
-    /// Up to this generation, a record of this member holds no news, because the member is restrained.
+    /// Up to this generation, a record of this member holds no news: the member is restrained, or the record does not count.
     pub(crate) considered: Generation,
-    /// See [`Standing::excused`](crate::record::Standing::excused).
-    pub(crate) excused: Generation,
 }
 
 impl Gate {
@@ -78,9 +76,7 @@ impl Gate {
     }
 
     fn generation(&self, cluster: &Cluster) -> Generation {
-        Generation::of(cluster)
-            .plus(self.excused)
-            .max(self.considered)
+        Generation::of(cluster).max(self.considered)
     }
 
     /// Whether the sender or this member is rolled back, and does not know it. That member then asks the other one.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::join::addresses::address_of;
 
-/// Most records in [`Generations`]. Those with the lowest generation give way.
+/// Most records in [`Generations`]. The earliest ones give way.
 const RECORDS_MAX: usize = 256;
 
 /// A number that each addition, promotion and removal of a member raises. Unlike an index, it does not grow while a rolled-back
@@ -21,14 +21,6 @@ impl Generation {
         Generation(members + voters + 3 * removed)
     }
 
-    pub(crate) fn plus(self, other: Generation) -> Generation {
-        Generation(self.0.saturating_add(other.0))
-    }
-
-    pub(crate) fn minus(self, other: Generation) -> Generation {
-        Generation(self.0.saturating_sub(other.0))
-    }
-
     pub(crate) fn of(cluster: &Cluster) -> Generation {
         Generation::new(
             cluster.members.len(),
@@ -38,9 +30,11 @@ impl Generation {
     }
 }
 
-/// A process has stated a generation.
+/// A process has stated a generation. A later statement is greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Stated {
+    /// See [`Standing::epoch`](crate::record::Standing::epoch).
+    pub(crate) epoch: u64,
     pub(crate) generation: Generation,
     pub(crate) id: MemberId,
     pub(crate) address: u64,
@@ -48,7 +42,7 @@ pub(crate) struct Stated {
     pub(crate) token: Option<u64>,
 }
 
-/// The highest generation that each member has stated, for each of its addresses and tokens.
+/// The latest statement of each member, for each of its addresses and tokens.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generations(pub(crate) BTreeSet<Stated>);
 
@@ -74,11 +68,11 @@ impl Generations {
             .filter(move |it| (it.id, it.address) == (id, address))
     }
 
-    /// The highest generation of a member at these URLs, with any token.
+    /// The latest generation of a member at these URLs, with any token.
     pub(crate) fn of(&self, id: MemberId, urls: &[String]) -> Generation {
         self.at(id, urls)
-            .map(|it| it.generation)
             .max()
+            .map(|it| it.generation)
             .unwrap_or_default()
     }
 }
@@ -86,6 +80,7 @@ impl Generations {
 /// What another process records about this member.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Testimony {
+    pub(crate) epoch: u64,
     pub(crate) generation: Generation,
     /// The URL of that process.
     pub(crate) url: String,
@@ -97,6 +92,7 @@ mod tests {
 
     fn stated(id: u64, generation: usize) -> Generations {
         Generations(BTreeSet::from([Stated {
+            epoch: 0,
             generation: Generation(generation),
             id: MemberId(id),
             address: address_of(&[]),

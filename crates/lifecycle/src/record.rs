@@ -7,7 +7,7 @@ use ferrite_proto::{LogIndex, MemberId, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::directory::Identity;
-use crate::generation::{Generation, Testimony};
+use crate::generation::Testimony;
 use crate::orders::Orders;
 use crate::succession::{real_urls, same_urls};
 
@@ -118,8 +118,8 @@ pub struct Standing {
     pub moves: Vec<u64>,
     /// The peer URLs at which it has run since it last was in its place. The current ones come last.
     pub addresses: Vec<Vec<String>>,
-    /// The generations that it has lost in rollbacks which an operator has accepted.
-    pub excused: Generation,
+    /// How many of its rollbacks an operator has accepted. Records from an earlier epoch do not count.
+    pub epoch: u64,
     /// A random number for this directory at its current address.
     pub instance: u64,
     /// The instances that it has seen beside their originals. Its own may be among them.
@@ -127,14 +127,9 @@ pub struct Standing {
 }
 
 impl Standing {
-    /// Its generation with this applied membership.
-    pub(crate) fn generation(&self, applied: &Cluster) -> Generation {
-        Generation::of(applied).plus(self.excused)
-    }
-
-    /// Whether its past has each move of all voters that the other one's has. A copy of its cluster has a further one.
+    /// Whether its past has the other one's last move of all voters, and so the earlier ones. A copy of its cluster has a further one.
     pub(crate) fn has_moves_of(&self, other: &Standing) -> bool {
-        other.moves.iter().all(|it| self.moves.contains(it))
+        other.moves.last().is_none_or(|it| self.moves.contains(it))
     }
 
     /// The URLs at which it expects a member.

@@ -22,8 +22,8 @@ use crate::succession::{is_misplaced, is_vacated, returning_voter, same_urls};
 #[derive(Debug)]
 pub(crate) struct Proposal {
     pub(crate) places: Places,
-    /// The digest of the voters' instances.
-    pub(crate) digest: u64,
+    /// The digest of the voters' instances. A move has none if a voter runs Ferrite 0.3.0, which would not store it.
+    pub(crate) digest: Option<u64>,
     /// All other voters are ready for it, or have stored it.
     pub(crate) is_agreed: bool,
 }
@@ -60,15 +60,23 @@ impl<'a> Sight<'a> {
         })
     }
 
-    /// Whether a process has completed a move of all voters that this member knows neither by its digest nor by its result. Ferrite
-    /// 0.3.0 stores no digests.
+    /// Whether a process has completed a move of all voters that is not in the past of this member.
     fn has_run_in_copy(&self, other: &Process<'_>) -> bool {
-        let own = &self.own.standing;
-        other.standing.agreed.is_empty()
-            && !own.has_moves_of(&other.standing)
-            && own
-                .place(other.id)
-                .is_some_and(|urls| is_misplaced(&other.running.cluster, other.id, urls))
+        other.standing.agreed.is_empty() && !self.own.standing.has_moves_of(&other.standing)
+    }
+
+    /// The moves that this member takes from a peer. Members with one leader have one log, and so one past.
+    ///
+    /// The leader's list counts. A member without a list may have lost its file, and so it takes that of a follower too.
+    pub(crate) fn shared_moves(&self) -> Option<&Vec<u64>> {
+        let leader = |it: &Process<'_>| it.running.role().map(|role| (role.term, role.leader));
+        self.peers()
+            .filter(|it| it.running.is_led() && leader(it) == leader(&self.own))
+            .filter(|it| {
+                it.leads() || (self.own.standing.moves.is_empty() && it.standing.agreed.is_empty())
+            })
+            .map(|it| &it.standing.moves)
+            .find(|moves| !moves.is_empty())
     }
 
     /// The move of all voters that is possible and needed.
@@ -113,7 +121,9 @@ impl<'a> Sight<'a> {
             .collect();
         Some(Proposal {
             places: all.iter().map(|it| (it.id, it.urls.clone())).collect(),
-            digest: member_id(&instances, "move", None).0,
+            digest: voters()
+                .all(|it| !it.is_older())
+                .then(|| member_id(&instances, "move", None).0),
             is_agreed: voters().all(|it| agrees(it)),
         })
     }

@@ -27,7 +27,8 @@ impl<'a> Sight<'a> {
             // These may state a change before they have stored its commit.
             if !joiner.is_witness && !peer.is_older() {
                 all.0.insert(Stated {
-                    generation: peer.standing.generation(&peer.running.cluster),
+                    epoch: peer.standing.epoch,
+                    generation: Generation::of(&peer.running.cluster),
                     id: peer.id,
                     address: address_of(&peer.urls),
                     instance: peer.standing.instance,
@@ -63,7 +64,7 @@ impl<'a> Sight<'a> {
             && (own.lists(source) || is_later_member)
     }
 
-    /// The highest generation that its cluster records for this member.
+    /// The latest record that its cluster has of this member.
     pub(crate) fn testimony(&self) -> Testimony {
         let own = &self.own;
         let of = |source: &Process<'_>| {
@@ -71,13 +72,10 @@ impl<'a> Sight<'a> {
                 self.believes(source, it) && !injected_bug!("rolled-back-voter-serves")
             };
             let records = &source.running.joiner.as_ref()?.orders.generations;
-            let generation = records
-                .at(own.id, &own.urls)
-                .filter(counts)
-                .max()?
-                .generation;
+            let record = records.at(own.id, &own.urls).filter(counts).max()?;
             Some(Testimony {
-                generation,
+                epoch: record.epoch,
+                generation: record.generation,
                 url: source.url(),
             })
         };
@@ -89,10 +87,20 @@ impl<'a> Sight<'a> {
             .unwrap_or_default()
     }
 
+    /// The highest generation that a listed process records for this member, also if that record does not count.
+    pub(crate) fn highest_record(&self) -> Generation {
+        let own = &self.own;
+        let listed = self.others.iter().filter(|it| own.lists(it));
+        listed
+            .filter_map(|it| it.running.joiner.as_ref())
+            .map(|it| it.orders.generations.of(own.id, &own.urls))
+            .max()
+            .unwrap_or_default()
+    }
+
     /// Whether this member may have served with voters that are all below this generation.
     pub(crate) fn has_quorum_before(&self, generation: Generation) -> bool {
-        let is_earlier =
-            |it: &&Process<'_>| self.own.standing.generation(&it.running.cluster) < generation;
+        let is_earlier = |it: &&Process<'_>| Generation::of(&it.running.cluster) < generation;
         let earlier = || self.peers().chain([&self.own]).filter(is_earlier);
         let voters = || self.own.running.cluster.voters();
         let count = voters()

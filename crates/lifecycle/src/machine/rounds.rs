@@ -11,6 +11,7 @@ use super::event::{Action, Event, Task, Work};
 use super::state::{Machine, Phase};
 use super::tasks::of_own_history;
 use crate::answer::{Answer, Answers};
+use crate::generation::{Generation, Testimony};
 use crate::join::admission::newcomer;
 use crate::join::hindrance::Hindrance;
 use crate::join::replacement::{Replacement, announces, has_leader, recovered_at};
@@ -150,7 +151,7 @@ impl Machine {
         }
         if self.joins() && !self.run.has_cut_search {
             // Rolled-back members could elect a leader while they wait for a silent address.
-            search.end_at_rollback(seen.id(), standing.generation(&seen.cluster));
+            search.end_at_rollback(seen.id(), Generation::of(&seen.cluster));
         }
         if self.replacement().ends_round_early(seen.has_leader()) && self.record.ignored.is_empty()
         {
@@ -187,7 +188,8 @@ impl Machine {
             self.run.has_cut_search = true;
             return vec![self.search(seen)];
         }
-        self.run.considered = self.record.testimony.generation;
+        let recorded = self.sight(seen, &own, &answers).highest_record();
+        self.run.considered = recorded.max(self.record.testimony.generation);
         if let Some(url) = trusted {
             self.trust(url, &self.sight(seen, &own, &answers), &found.answers);
         }
@@ -243,10 +245,15 @@ impl Machine {
             return;
         }
         self.record.orders.generations.merge(&sight.generations());
-        let testimony = sight.testimony();
-        let own = self.record.standing.generation(&seen.cluster);
-        if testimony.generation > own && testimony.generation >= self.record.testimony.generation {
-            self.record.testimony = testimony;
+        let (record, testimony) = (&mut self.record, sight.testimony());
+        // A disk that was rolled back has an earlier epoch too.
+        record.standing.epoch = record.standing.epoch.max(testimony.epoch);
+        if testimony.epoch == record.standing.epoch
+            && testimony.generation > Generation::of(&seen.cluster)
+            && (testimony.epoch, testimony.generation)
+                >= (record.testimony.epoch, record.testimony.generation)
+        {
+            record.testimony = testimony;
         }
         self.record.is_outgrown |= self.rolled_back_at(seen).is_some()
             && sight.has_quorum_before(self.record.testimony.generation);
@@ -319,11 +326,9 @@ impl Machine {
             record
                 .ignored
                 .extend(recovered.filter_map(Answer::cluster_id));
-            let lost = record
-                .testimony
-                .generation
-                .minus(record.standing.generation(&sight.own.running.cluster));
-            record.standing.excused = record.standing.excused.plus(lost);
+            if record.testimony != Testimony::default() {
+                record.standing.epoch = record.standing.epoch.saturating_add(1);
+            }
             (record.replaced_at, record.testimony, record.is_outgrown) = Default::default();
             record.standing.copies.clear();
             record.is_restored = false;

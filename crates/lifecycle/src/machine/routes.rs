@@ -92,7 +92,9 @@ impl Machine {
                     standing.before = (seen.log_end, standing.moves.clone());
                 }
                 standing.agreed = it.places;
-                remember(&mut self.record.standing.moves, it.digest);
+                if let Some(digest) = it.digest {
+                    remember(&mut standing.moves, digest);
+                }
                 self.run.welcoming.clear();
             }
             Some(it) => self.run.proposed = it.places,
@@ -109,17 +111,8 @@ impl Machine {
                 false => self.run.welcoming.remove(&other.id),
             };
         }
-        // The leader's log becomes that of this member, and so does its past.
-        if let Some(leader) = sight
-            .peers()
-            .find(|it| it.id == seen.leader && it.running.is_led())
-        // A leader without any may have lost them under Ferrite 0.3.0.
-        && !leader.standing.moves.is_empty()
-        {
-            self.record
-                .standing
-                .moves
-                .clone_from(&leader.standing.moves);
+        if let Some(moves) = sight.shared_moves() {
+            self.record.standing.moves.clone_from(moves);
         }
         self.note_flags(&sight);
     }
@@ -192,7 +185,7 @@ impl Machine {
                 true => Restraint::NoLeadership,
                 false => Restraint::None,
             };
-            (gate.considered, gate.excused) = (self.run.considered, standing.excused);
+            gate.considered = self.run.considered;
             let recorded =
                 |(id, urls): (_, &Vec<_>)| (id, self.stored.orders.generations.of(id, urls));
             gate.generations = standing.places().map(recorded).collect();

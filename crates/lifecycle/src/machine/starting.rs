@@ -313,7 +313,7 @@ impl Machine {
             (record.standing, record.trusted) = Default::default();
         }
         if !record.belongs_to(identity) || entered.is_some() {
-            (record.orders.generations, record.standing.excused) = Default::default();
+            (record.orders.generations, record.standing.epoch) = Default::default();
             (record.testimony, record.is_outgrown) = Default::default();
         }
         if let Some(entered) = entered {

@@ -66,7 +66,7 @@ pub(super) struct RunState {
     pub(super) next_goal: Option<LogIndex>,
     /// What the last search has shown of a recovery. Only the record says whether the member stays out.
     pub(super) sighting: Replacement,
-    /// The generation of the testimony, once a whole search has shown whether the member must stay out.
+    /// The highest record of this member, once a whole search has shown whether the member must stay out.
     pub(super) considered: Generation,
     /// A search has ended before all answers had come.
     pub(super) has_cut_search: bool,
@@ -142,7 +142,9 @@ impl Machine {
 
     /// Whether the member has had a later membership than this applied one. That ends when it has caught up.
     pub(super) fn is_rolled_back(&self, applied: &Cluster) -> bool {
-        self.record.standing.generation(applied) < self.record.testimony.generation
+        let testimony = &self.record.testimony;
+        testimony.epoch == self.record.standing.epoch
+            && Generation::of(applied) < testimony.generation
     }
 
     /// With which processes the member exchanges raft messages.

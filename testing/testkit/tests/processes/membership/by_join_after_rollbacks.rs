@@ -261,3 +261,25 @@ async fn a_repeated_restore_is_no_rollback() {
         vote(&cluster, &[0, 1, 2]).await;
     }
 }
+
+#[tokio::test]
+async fn a_voter_whose_rollback_was_accepted_needs_no_second_command() {
+    let _shared = beside_others().await;
+    let cluster = grown_from_three().await;
+    kill(&cluster, &[1, 2, 3, 4]);
+    roll_back(&cluster, 0);
+    start(&cluster, &[0, 1, 2], &[]);
+    says(&cluster, 0, "does not vote until it has caught up").await;
+    trusts(&cluster, 0, 0);
+    serve(&cluster, &[0, 1, 2], "later", "alone").await;
+    // Ferrite 0.3.0 drops the acceptance too. The others need the vote of this member.
+    kill(&cluster, &[0, 1, 2]);
+    std::fs::remove_file(cluster.member(0).data_dir().join("member/orders")).expect("a file");
+    start(&cluster, &[0, 1, 2], &[]);
+    serve(&cluster, &[0, 1, 2], "later", "alone").await;
+    kill(&cluster, &[1, 2]);
+    roll_back(&cluster, 0);
+    start(&cluster, &[0, 1, 2, 3, 4], &[]);
+    serve(&cluster, &[0], "later", "alone").await;
+    cluster.move_leader(0).await;
+}

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use ferrite_testkit::ServerKind::{Ferrite, Ferrite03};
 use ferrite_testkit::{
-    Cluster, NameServer, Outcome, WAIT_TIMEOUT, put_until_accepted, run, run_ferrite,
+    Cluster, NameServer, Outcome, WAIT_TIMEOUT, put_until_accepted, run, run_ferrite, wait_until,
 };
 
 use super::by_join::{
@@ -435,4 +435,59 @@ async fn a_member_of_a_drill_does_not_replace_a_voter_of_a_cluster_that_has_move
     start(&cluster, &[6], &[]);
     vote(&cluster, &[0, 1, 6]).await;
     serve(&cluster, &[0, 1, 6], "production", "drill").await;
+}
+
+#[tokio::test]
+async fn a_disk_of_a_rehearsed_migration_does_not_replace_a_voter_after_the_real_one() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(7)).await;
+    let urls = [3, 4, 5].map(|at| cluster.member(at).peer_url());
+    copy_voters(&cluster);
+    start(&cluster, &[3, 4, 5], &[]);
+    members_until(&cluster, 5, |all| {
+        all.iter().all(|it| urls.contains(&&*it.peer_urls[0]))
+    })
+    .await;
+    put_until_accepted(&cluster.client(5), "drill").await;
+    wait_until("the drill has completed its move", async || {
+        let record = std::fs::read_to_string(cluster.member(5).data_dir().join("member/orders"));
+        record.is_ok_and(|it| it.contains(r#""agreed":{}"#))
+    })
+    .await;
+    kill(&cluster, &[3, 4, 5]);
+    (0..3).for_each(|at| start_at(&cluster, at, urls[at], &[]));
+    members_until(&cluster, 0, |all| {
+        all.iter().all(|it| urls.contains(&&*it.peer_urls[0]))
+    })
+    .await;
+    for _ in 0..50 {
+        put_until_accepted(&cluster.client(0), "production").await;
+    }
+    kill(&cluster, &[2]);
+    start_at(&cluster, 5, &new_url(), &[]);
+    start(&cluster, &[6], &[]);
+    vote(&cluster, &[0, 1, 6]).await;
+    serve(&cluster, &[0, 1, 6], "production", "drill").await;
+}
+
+#[tokio::test]
+async fn a_leader_that_has_lost_its_record_of_moves_takes_a_mover() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(6)).await;
+    copy_voters(&cluster);
+    start(&cluster, &[3, 4, 5], &[]);
+    let urls = [3, 4, 5].map(|at| cluster.member(at).peer_url());
+    members_until(&cluster, 5, |all| {
+        all.iter().all(|it| urls.contains(&&*it.peer_urls[0]))
+    })
+    .await;
+    let ids = vote(&cluster, &[3, 4, 5]).await;
+    kill(&cluster, &[3, 4, 5]);
+    std::fs::remove_file(cluster.member(3).data_dir().join("member/orders")).expect("a file");
+    start(&cluster, &[3, 4], &[]);
+    put_until_accepted(&cluster.client(3), "before").await;
+    cluster.move_leader(3).await;
+    start_at(&cluster, 5, &new_url(), &[]);
+    put_until_accepted(&cluster.client(5), "moved").await;
+    assert_eq!(vote(&cluster, &[3, 4, 5]).await, ids);
 }
