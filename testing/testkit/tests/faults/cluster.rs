@@ -169,7 +169,11 @@ impl Cluster {
     pub fn check_processes(&mut self) -> Result<(), Anomaly> {
         for machine in &mut self.machines {
             if let Some(status) = machine.unexplained_end() {
-                return Err(Class::Crash.with(format!("{machine} has ended with {status}")));
+                let log = machine.log_tail();
+                let last_line = log.lines().next_back().unwrap_or_default();
+                return Err(
+                    Class::Crash.with(format!("{machine} has ended with {status}: {last_line}"))
+                );
             }
         }
         Ok(())

@@ -162,7 +162,8 @@ impl Machine {
         }
         self.set_drive(SOUND);
         if std::mem::take(&mut self.is_full) {
-            self.on_disk("rm -f ballast*");
+            // Without the sync, the next power failure can bring the files back.
+            self.on_disk("rm -f ballast* && sync .");
         }
         self.signal(launch::SIGCONT);
         if self.process.is_none() {
