@@ -64,6 +64,10 @@ pub(crate) enum Unmoved {
     Occupied,
     #[error("it is a copy, because it has run beside the process there")]
     Copy,
+    #[error(
+        "it has run in a move of all voters that the member at {0} does not know, as in a drill"
+    )]
+    OtherPast(String),
     #[error("the member at {0} is not known to run with --join")]
     NoFlag(String),
     #[error("a move needs a quorum of the voters that have not moved, or all voters")]
@@ -81,6 +85,9 @@ impl Unmoved {
             }
             Unmoved::Copy => {
                 "A copy takes the place when its original counts as dead, or after etcdctl member update. If the originals of most voters are gone for good, run etcdutl trust at each member with its own peer URL; see docs/recover/copies.md"
+            }
+            Unmoved::OtherPast(_) => {
+                "Find out which of the two has run in a drill. Stop that member, or start it with an empty directory; see docs/recover/copies.md"
             }
             Unmoved::NoFlag(_) => {
                 "Start that member with --join, or correct --initial-advertise-peer-urls. Otherwise stop the process at the old URLs, and run etcdctl member update with this ID and the new ones"
@@ -109,7 +116,8 @@ impl Hindrance {
             _ if sight.is_occupied(own.id) => Unmoved::Occupied,
             (_, Some(other)) => Unmoved::NoFlag(real_urls(other).join(",")),
             _ if sight.is_copy(own) => Unmoved::Copy,
-            _ => Unmoved::NoQuorum,
+            _ => (sight.peers().find(|it| own.has_run_apart_from(it)))
+                .map_or(Unmoved::NoQuorum, |it| Unmoved::OtherPast(it.url())),
         };
         Some(Hindrance::Misplaced {
             id: own.id,
@@ -123,7 +131,10 @@ impl Hindrance {
     pub(crate) fn has_other_cluster(&self) -> bool {
         match self {
             Hindrance::Misplaced { why, .. } => {
-                matches!(why, Unmoved::Occupied | Unmoved::OtherToken(_))
+                matches!(
+                    why,
+                    Unmoved::Occupied | Unmoved::OtherToken(_) | Unmoved::OtherPast(_)
+                )
             }
             other => matches!(other, Hindrance::Abandoned(_) | Hindrance::Restored(_)),
         }

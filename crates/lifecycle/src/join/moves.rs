@@ -56,13 +56,8 @@ impl<'a> Sight<'a> {
             it.id == id
                 && it.joins()
                 && is_mutual
-                && (self.own.lists(it) || (!is_occupied && !self.has_run_in_copy(it)))
+                && (self.own.lists(it) || (!is_occupied && !it.has_run_apart_from(&self.own)))
         })
-    }
-
-    /// Whether a process has completed a move of all voters that is not in the past of this member.
-    fn has_run_in_copy(&self, other: &Process<'_>) -> bool {
-        other.standing.agreed.is_empty() && !self.own.standing.has_moves_of(&other.standing)
     }
 
     /// The moves that this member takes from a peer. Members with one leader have one log, and so one past.

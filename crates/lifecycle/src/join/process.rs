@@ -86,6 +86,11 @@ impl<'a> Process<'a> {
             .is_some_and(|place| !same_urls(place, &self.urls))
     }
 
+    /// Whether it has completed a move of all voters that is not in the past of the other process.
+    pub(super) fn has_run_apart_from(&self, other: &Process<'_>) -> bool {
+        self.standing.agreed.is_empty() && !other.standing.has_moves_of(&self.standing)
+    }
+
     /// Whether it expects the other process where that runs.
     pub(crate) fn lists(&self, other: &Process<'_>) -> bool {
         self.standing.expects(other.id, &other.urls)

@@ -73,11 +73,7 @@ impl<'a> Sight<'a> {
         let (foreign, others) = all.into_iter().partition(|it| match is_barred {
             true => it.token() != own.token(),
             // A drill may run at a listed address.
-            false
-                if own.lists(it)
-                    && it.standing.agreed.is_empty()
-                    && !own.standing.has_moves_of(&it.standing) =>
-            {
+            false if own.lists(it) && it.has_run_apart_from(&own) => {
                 is_other_token(it.token(), own.token())
             }
             false => it.joins() && !own.lists(it) && is_other_token(it.token(), tokens.clone()),

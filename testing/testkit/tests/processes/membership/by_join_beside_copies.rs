@@ -465,6 +465,7 @@ async fn a_disk_of_a_rehearsed_migration_does_not_replace_a_voter_after_the_real
     }
     kill(&cluster, &[2]);
     start_at(&cluster, 5, &new_url(), &[]);
+    says(&cluster, 5, "as in a drill").await;
     start(&cluster, &[6], &[]);
     vote(&cluster, &[0, 1, 6]).await;
     serve(&cluster, &[0, 1, 6], "production", "drill").await;
