@@ -220,8 +220,9 @@ impl Group {
             self.tick();
             if let Some(elected) = self.leader() {
                 let last = self.last_index(elected);
+                // A new leader appends one entry of its own.
                 assert!(
-                    last >= index,
+                    last > index,
                     "a leader has {last} entries, {index} are committed"
                 );
             }
@@ -257,6 +258,14 @@ fn a_member_restored_from_an_older_copy_exits_and_does_not_rejoin() {
     // The other two members are a quorum and have the whole log.
     assert_eq!(group.elect(), leader);
     assert!(group.write(10) > index);
+}
+
+#[cfg(feature = "mutations")]
+#[test]
+#[should_panic(expected = "are committed")]
+fn a_member_that_goes_on_without_its_log_elects_a_leader_without_a_write() {
+    ferrite_injected_bugs::enable(Some("go-on-without-log"));
+    a_member_restored_from_an_older_copy_exits_and_does_not_rejoin();
 }
 
 #[test]

@@ -31,7 +31,13 @@ use crate::{PROFILE, in_ci, quick_tier, root, setup, target_dir, variable, walkt
 const STEP_LIMIT: &str = "3000";
 
 /// The test programs of the simulator that `--long` runs, optimised and with the injected bugs.
-const SIMULATOR_TESTS: [&str; 4] = ["seeds", "injected_bugs", "every_order", "real_stages"];
+const SIMULATOR_TESTS: [&str; 5] = [
+    "seeds",
+    "injected_bugs",
+    "lost_log",
+    "every_order",
+    "real_stages",
+];
 
 /// The variable with the first seed of the tests that run a range of seeds.
 const FIRST_SEED: &str = "FERRITE_FIRST_SEED";

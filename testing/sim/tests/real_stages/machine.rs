@@ -100,9 +100,14 @@ impl Machine {
         let remote = (self.summary.position >= setup.initial_members).then(|| RemoteCluster {
             cluster: setup.cluster.clone(),
         });
-        // The seed keeps the read contexts of the runs apart.
+        // The seed keeps the read contexts of the runs apart. A later run has lower ones, which an old answer could confirm.
         (self.member)
-            .start(self.summary.starts << 16, &setup.plan, setup.now, remote)
+            .start(
+                (256 - self.summary.starts) << 16,
+                &setup.plan,
+                setup.now,
+                remote,
+            )
             .map_err(|error| format!("a member cannot start: {error}"))?;
         let state = self.stages().raft.core().basic_status().hard_state;
         (self.summary.written, self.summary.synced) = (state, state);

@@ -69,6 +69,12 @@ const READS: Model = Model {
     events: &[Read, Timeout, Wait],
     ..ANY
 };
+const READS_AND_RESTARTS: Model = Model {
+    name: "reads before and after a restart",
+    events: &[Read, Crash, Write, Read],
+    may_delay: |stage| matches!(stage, Stage::Link(_)),
+    ..ANY
+};
 const TRANSFERS: Model = Model {
     name: "transfers",
     events: &[Transfer, Write, Read],
@@ -171,6 +177,7 @@ fn elections_and_crashes_replace_no_committed_entry() {
 #[test]
 fn reads_are_current_beside_elections_and_transfers() {
     holds(&READS);
+    holds(&READS_AND_RESTARTS);
     holds(&TRANSFERS);
 }
 
@@ -226,6 +233,11 @@ fn the_checker_finds_each_injected_bug() {
         ),
         ("old-log-survives-snapshot", DEPOSED, "a stage panics"),
         ("repeat-read-context", READS, "a read context is used twice"),
+        (
+            "confirm-by-any-answer",
+            READS_AND_RESTARTS,
+            "was applied before it began",
+        ),
     ] {
         ferrite_injected_bugs::enable(Some(bug));
         let trace = search::check(&model, 2).expect_err(bug);
