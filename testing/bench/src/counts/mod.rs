@@ -46,10 +46,12 @@ async fn count_work(program: &Program, profiles: &Path) -> Result<Vec<[Counts; 2
     .await?;
     callgrind::order(&cluster.pids(), "instrumentation on")?;
     let mut sender = Sender::connect(&cluster, VALUE_BYTES).await?;
-    let pids = sender.members.map(|it| cluster.pids()[it]);
     // The members need their timers until all their streams are open.
     sender.repeat(Request::Update, BATCH).await?;
     clock.freeze()?;
+    // On a busy machine, the members may have held an election by then.
+    sender.find_leader(&cluster).await?;
+    let pids = sender.members.map(|it| cluster.pids()[it]);
     let (mut all, mut dumps) = (Vec::new(), 0);
     for request in REQUESTS {
         let mut batches = [Vec::new(), Vec::new()];

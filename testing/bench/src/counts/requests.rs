@@ -29,7 +29,7 @@ pub(super) const REQUESTS: [Request; 3] = [Request::Update, Request::Put, Reques
 pub(super) struct Sender {
     /// The indexes of the leader and of a follower.
     pub(super) members: [usize; 2],
-    leader: ApiConnection,
+    connections: Vec<ApiConnection>,
     watches: Vec<(SendStream<Bytes>, Messages)>,
     value: Bytes,
     revision: i64,
@@ -37,21 +37,27 @@ pub(super) struct Sender {
 
 impl Sender {
     pub(super) async fn connect(cluster: &Cluster, value_bytes: usize) -> error::Result<Sender> {
-        let (leader, mut connections, mut watches) =
-            (cluster.leader().await?, Vec::new(), Vec::new());
+        let (mut connections, mut watches) = (Vec::new(), Vec::new());
         for endpoint in cluster.endpoints() {
             let connection = ApiConnection::open(&endpoint).await?;
             watches.push(watch_prefix(&connection, PREFIX.into()).await?);
             connections.push(connection);
         }
         let mut sender = Sender {
-            members: [leader, (leader + 1) % connections.len()],
-            leader: connections.swap_remove(leader),
+            members: [0, 1],
+            connections,
             watches,
             value: value(value_bytes),
             revision: 0,
         };
+        sender.find_leader(cluster).await?;
         sender.repeat(Request::Put, 1).await.map(|()| sender)
+    }
+
+    pub(super) async fn find_leader(&mut self, cluster: &Cluster) -> error::Result<()> {
+        let leader = cluster.leader().await?;
+        self.members = [leader, (leader + 1) % self.connections.len()];
+        Ok(())
     }
 
     pub(super) async fn repeat(&mut self, request: Request, times: u64) -> error::Result<()> {
@@ -64,14 +70,15 @@ impl Sender {
     }
 
     async fn send(&mut self, request: Request) -> Result<(), Status> {
+        let leader = &self.connections[self.members[0]];
         match request {
             Request::Put => {
-                self.leader
+                leader
                     .call("/etcdserverpb.KV/Put", put_request(KEY, &self.value))
                     .await
             }
             Request::Get => {
-                self.leader
+                leader
                     .call(
                         RANGE,
                         pb::RangeRequest {
@@ -83,7 +90,7 @@ impl Sender {
             }
             Request::Update => {
                 let request = update(LEASE, self.revision, put(LEASE, &self.value, 0));
-                let response: pb::TxnResponse = self.leader.call(TXN, request).await?;
+                let response: pb::TxnResponse = leader.call(TXN, request).await?;
                 self.revision = response.header.unwrap_or_default().revision;
                 for (_, events) in &mut self.watches {
                     events.next::<()>().await?;
