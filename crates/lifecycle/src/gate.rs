@@ -33,6 +33,10 @@ pub struct Gate {
     pub(crate) is_closed: bool,
     pub(crate) restraint: Restraint,
     pub(crate) routes: Places,
+    /// The digest of its `--initial-cluster-token`.
+    pub(crate) token: Option<u64>,
+    /// The other tokens with which members have last answered at their listed URLs.
+    pub(crate) other_tokens: BTreeMap<MemberId, u64>,
     /// The other members that had `--join` when they last answered.
     pub(crate) joiners: BTreeSet<MemberId>,
     /// The IDs that this member does not know, and a listed one does.
@@ -69,6 +73,7 @@ impl Gate {
     pub fn introduce(&self, cluster: &Cluster, to: MemberId, own: Introduction) -> Introduction {
         Introduction {
             joins: self.joins,
+            token: self.token,
             generation: self.joins.then(|| self.generation(cluster)),
             receiver_generation: self.generations.get(&to).copied(),
             ..own
@@ -91,6 +96,13 @@ impl Gate {
             || sender.receiver_generation > Some(self.generation(cluster))
     }
 
+    /// A copy may still advertise the URLs of the member that it was copied from. So another token counts only once the process
+    /// at those URLs has stated it, as in a rolling change of the token.
+    fn has_unconfirmed_token(&self, from: MemberId, sender: Introduction) -> bool {
+        let known = [None, self.token, self.other_tokens.get(&from).copied()];
+        self.joins && !known.contains(&sender.token)
+    }
+
     /// Whether a request of the member `from` is served, which names these peer URLs. Only with `--join` are they those at which it runs.
     pub fn admits(
         &self,
@@ -104,6 +116,7 @@ impl Gate {
             _ if self.is_closed => false,
             // The transport tells it of its removal, and drops its messages.
             _ if cluster.is_removed(from) => true,
+            Some(_) if self.has_unconfirmed_token(from, sender) => false,
             None if has_flag => false,
             None if self.joins || (self.is_forced && sender.history.parent_mark.is_none()) => {
                 self.vouched.contains(&from)

@@ -87,7 +87,7 @@ impl Unmoved {
                 "A copy takes the place when its original counts as dead, or after etcdctl member update. If the originals of most voters are gone for good, run etcdutl trust at each member with its own peer URL; see docs/recover/copies.md"
             }
             Unmoved::OtherPast(_) => {
-                "Find out which of the two has run in a drill. Stop that member, or start it with an empty directory; see docs/recover/copies.md"
+                "If one of the two has run in a drill, stop it, or start it with an empty directory. If the other member has only lost its file member/orders, stop this one, delete that file here too, and start it; see docs/recover/copies.md"
             }
             Unmoved::NoFlag(_) => {
                 "Start that member with --join, or correct --initial-advertise-peer-urls. Otherwise stop the process at the old URLs, and run etcdctl member update with this ID and the new ones"
@@ -116,8 +116,11 @@ impl Hindrance {
             _ if sight.is_occupied(own.id) => Unmoved::Occupied,
             (_, Some(other)) => Unmoved::NoFlag(real_urls(other).join(",")),
             _ if sight.is_copy(own) => Unmoved::Copy,
-            _ => (sight.peers().find(|it| own.has_run_apart_from(it)))
-                .map_or(Unmoved::NoQuorum, |it| Unmoved::OtherPast(it.url())),
+            _ => (sight
+                .others
+                .iter()
+                .find(|it| own.accepts(it) && own.has_run_apart_from(it)))
+            .map_or(Unmoved::NoQuorum, |it| Unmoved::OtherPast(it.url())),
         };
         Some(Hindrance::Misplaced {
             id: own.id,

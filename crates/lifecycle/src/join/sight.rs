@@ -95,6 +95,13 @@ impl<'a> Sight<'a> {
             .filter(|it| self.own.lists(it) && it.accepts(&self.own))
     }
 
+    /// The token of each listed process.
+    pub(crate) fn listed_tokens(&self) -> impl Iterator<Item = (MemberId, Option<u64>)> {
+        let all = self.others.iter().chain(&self.foreign);
+        all.filter(|it| self.own.lists(it))
+            .map(|it| (it.id, it.token()))
+    }
+
     /// Whether a process with the log of this ID is at its listed address. It may still be starting.
     pub(super) fn is_occupied(&self, id: MemberId) -> bool {
         let mut starting = joiners(self.answers)

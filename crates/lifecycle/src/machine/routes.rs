@@ -115,6 +115,12 @@ impl Machine {
             self.record.standing.moves.clone_from(moves);
         }
         self.note_flags(&sight);
+        for (id, token) in sight.listed_tokens() {
+            match token.filter(|_| token != self.settings.token) {
+                Some(token) => self.run.other_tokens.insert(id, token),
+                None => self.run.other_tokens.remove(&id),
+            };
+        }
     }
 
     /// Gives up a move of all voters that has written nothing to this log, and so has committed nothing. The member closes its
@@ -166,6 +172,8 @@ impl Machine {
         let mut gate = Gate {
             is_forced: self.gate.is_forced,
             vouched: self.run.vouched.clone(),
+            token: self.settings.token,
+            other_tokens: self.run.other_tokens.clone(),
             ..Gate::default()
         };
         if self.joins() {

@@ -78,6 +78,8 @@ pub(super) struct RunState {
     pub(super) doubles: Vec<u64>,
     /// See [`Gate`].
     pub(super) vouched: BTreeSet<MemberId>,
+    /// See [`Gate`].
+    pub(super) other_tokens: BTreeMap<MemberId, u64>,
     /// The members that have refused its connections, because its ID is removed.
     pub(super) refusing: BTreeSet<MemberId>,
     /// An operator waits until the record is stored.
@@ -111,6 +113,10 @@ impl Machine {
     pub fn new(settings: Settings) -> Machine {
         Machine {
             backoff: Backoff::up_to(settings.pause_max()),
+            gate: Arc::new(Gate {
+                token: settings.token,
+                ..Gate::default()
+            }),
             settings,
             phase: Phase::Starting,
             start: StartState::default(),
@@ -118,7 +124,6 @@ impl Machine {
             contacts: Contacts::default(),
             record: Record::default(),
             stored: Record::default(),
-            gate: Arc::default(),
             waits: BTreeMap::new(),
         }
     }

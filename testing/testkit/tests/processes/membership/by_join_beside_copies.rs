@@ -492,3 +492,33 @@ async fn a_leader_that_has_lost_its_record_of_moves_takes_a_mover() {
     put_until_accepted(&cluster.client(5), "moved").await;
     assert_eq!(vote(&cluster, &[3, 4, 5]).await, ids);
 }
+
+#[tokio::test]
+async fn a_copy_with_another_token_that_advertises_a_listed_url_gets_no_connection() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(6)).await;
+    copy_voters(&cluster);
+    start(&cluster, &[0, 1], &[]);
+    put_until_accepted(&cluster.client(0), "production").await;
+    let token = "--initial-cluster-token=other";
+    start(
+        &cluster,
+        &[5],
+        &[
+            token,
+            "--initial-advertise-peer-urls",
+            cluster.member(2).peer_url(),
+        ],
+    );
+    says(&cluster, 5, "no leader for").await;
+    assert_ne!(
+        etcdctl(&cluster, 5, "--command-timeout=1s put drill v")
+            .await
+            .code(),
+        Some(0)
+    );
+    kill(&cluster, &[5]);
+    // The member itself may change its token.
+    start(&cluster, &[2], &[token]);
+    serve(&cluster, &[0, 1, 2], "production", "drill").await;
+}
