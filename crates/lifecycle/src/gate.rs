@@ -33,8 +33,8 @@ pub struct Gate {
     pub(crate) is_closed: bool,
     pub(crate) restraint: Restraint,
     pub(crate) routes: Places,
-    /// The digest of its `--initial-cluster-token`.
-    pub(crate) token: Option<u64>,
+    /// The digest of its `--initial-cluster-token`, or 0.
+    pub(crate) token: u64,
     /// The other tokens with which members have last answered at their listed URLs.
     pub(crate) other_tokens: BTreeMap<MemberId, u64>,
     /// The other members that had `--join` when they last answered.
@@ -73,7 +73,7 @@ impl Gate {
     pub fn introduce(&self, cluster: &Cluster, to: MemberId, own: Introduction) -> Introduction {
         Introduction {
             joins: self.joins,
-            token: self.token,
+            token: Some(self.token),
             generation: self.joins.then(|| self.generation(cluster)),
             receiver_generation: self.generations.get(&to).copied(),
             ..own
@@ -99,8 +99,11 @@ impl Gate {
     /// A copy may still advertise the URLs of the member that it was copied from. So another token counts only once the process
     /// at those URLs has stated it, as in a rolling change of the token.
     fn has_unconfirmed_token(&self, from: MemberId, sender: Introduction) -> bool {
-        let known = [None, self.token, self.other_tokens.get(&from).copied()];
-        self.joins && !known.contains(&sender.token)
+        let is_other = |token| token != self.token && self.other_tokens.get(&from) != Some(&token);
+        // Members with static flags may have any token, as in etcd.
+        self.joins
+            && (sender.joins || self.joiners.contains(&from))
+            && sender.token.is_some_and(is_other)
     }
 
     /// Whether a request of the member `from` is served, which names these peer URLs. Only with `--join` are they those at which it runs.

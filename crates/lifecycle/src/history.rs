@@ -145,7 +145,7 @@ pub struct Introduction {
     pub leads: bool,
     /// The sender has `--join`, so the peer URLs in its request are those at which it runs.
     pub joins: bool,
-    /// The digest of the sender's `--initial-cluster-token`.
+    /// The digest of the sender's `--initial-cluster-token`, or 0. Ferrite 0.3.0 states none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<u64>,
     /// The generation of the sender's applied membership, or the higher one from which it knows that it was rolled back.

@@ -116,9 +116,9 @@ impl Machine {
         }
         self.note_flags(&sight);
         for (id, token) in sight.listed_tokens() {
-            match token.filter(|_| token != self.settings.token) {
-                Some(token) => self.run.other_tokens.insert(id, token),
-                None => self.run.other_tokens.remove(&id),
+            match token == self.settings.token {
+                true => self.run.other_tokens.remove(&id),
+                false => self.run.other_tokens.insert(id, token.unwrap_or(0)),
             };
         }
     }
@@ -172,7 +172,7 @@ impl Machine {
         let mut gate = Gate {
             is_forced: self.gate.is_forced,
             vouched: self.run.vouched.clone(),
-            token: self.settings.token,
+            token: self.gate.token,
             other_tokens: self.run.other_tokens.clone(),
             ..Gate::default()
         };

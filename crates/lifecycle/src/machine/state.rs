@@ -114,7 +114,7 @@ impl Machine {
         Machine {
             backoff: Backoff::up_to(settings.pause_max()),
             gate: Arc::new(Gate {
-                token: settings.token,
+                token: settings.token.unwrap_or(0),
                 ..Gate::default()
             }),
             settings,

@@ -500,25 +500,46 @@ async fn a_copy_with_another_token_that_advertises_a_listed_url_gets_no_connecti
     copy_voters(&cluster);
     start(&cluster, &[0, 1], &[]);
     put_until_accepted(&cluster.client(0), "production").await;
-    let token = "--initial-cluster-token=other";
-    start(
-        &cluster,
-        &[5],
+    let flag = |token| format!("--initial-cluster-token={token}");
+    // The default counts as no token.
+    for token in ["other", "etcd-cluster"] {
+        start(
+            &cluster,
+            &[5],
+            &[
+                &flag(token),
+                "--initial-advertise-peer-urls",
+                cluster.member(2).peer_url(),
+            ],
+        );
+        says(&cluster, 5, "no leader for").await;
+        assert_ne!(
+            etcdctl(&cluster, 5, "--command-timeout=1s put drill v")
+                .await
+                .code(),
+            Some(0)
+        );
+        kill(&cluster, &[5]);
+    }
+    // The member itself may change its token.
+    start(&cluster, &[2], &[&flag("other")]);
+    serve(&cluster, &[0, 1, 2], "production", "drill").await;
+}
+
+#[tokio::test]
+async fn a_new_member_with_static_flags_may_have_any_token() {
+    let _shared = beside_others().await;
+    let cluster = machines(2).build();
+    start(&cluster, &[0], &["--auto-init", "--cluster-size=1"]);
+    let addition = format!("member add m1 --peer-urls={}", cluster.member(1).peer_url());
+    vote(&cluster, &[0]).await;
+    order(&cluster, 0, &addition).await;
+    cluster.member(1).start_as_with(
+        Ferrite,
         &[
-            token,
-            "--initial-advertise-peer-urls",
-            cluster.member(2).peer_url(),
+            "--initial-cluster-state=existing",
+            "--initial-cluster-token=old",
         ],
     );
-    says(&cluster, 5, "no leader for").await;
-    assert_ne!(
-        etcdctl(&cluster, 5, "--command-timeout=1s put drill v")
-            .await
-            .code(),
-        Some(0)
-    );
-    kill(&cluster, &[5]);
-    // The member itself may change its token.
-    start(&cluster, &[2], &[token]);
-    serve(&cluster, &[0, 1, 2], "production", "drill").await;
+    put_until_accepted(&cluster.client(1), "key").await;
 }
