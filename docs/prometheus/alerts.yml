@@ -174,7 +174,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }}: a write to the log has lasted {{ $value | humanizeDuration }}"
-          description: "Its disk does not answer, so it counts for no quorum. See run/metrics.md, \"Health checks\"."
+          description: "Its disk does not answer, so it counts for no quorum. A cluster of three has no disk to spare. See run/slow-disks.md."
       - alert: EtcdSlowSync
         expr: |
           histogram_quantile(0.99, sum by (job, instance, le)

@@ -38,6 +38,8 @@ const KEY_FILL_PERCENT: f64 = 1.0;
 /// An immutable view of the file.
 pub struct DatabaseView {
     tx: ReadTx,
+    /// Each write asks for this, and must not wait for the lock of a commit.
+    in_use_bytes: u64,
     buckets: BTreeMap<Bucket, BoltBucket>,
     /// Whether the file is on a simulated disk, which only the simulator's thread may use.
     is_simulated: bool,
@@ -60,6 +62,7 @@ impl DatabaseView {
             }
         }
         Ok(DatabaseView {
+            in_use_bytes: tx.in_use_bytes(),
             tx,
             buckets,
             is_simulated: db.path().is_none(),
@@ -165,7 +168,7 @@ impl FileView for DatabaseView {
     }
 
     fn size_in_use(&self) -> u64 {
-        self.tx.in_use_bytes()
+        self.in_use_bytes
     }
 }
 

@@ -27,6 +27,8 @@ pub struct Observation {
     pub term: Term,
     /// Its commit index.
     pub committed: LogIndex,
+    /// The index up to which its disk has the log. It may have applied more.
+    pub stored: LogIndex,
     /// The term and the index of its last entry.
     pub log_end: (Term, LogIndex),
     /// For a leader: the index up to which each member has its log.
@@ -65,7 +67,8 @@ impl Observation {
         Role {
             id: self.id(),
             term: self.term,
-            applied: self.applied.1,
+            // A member whose disk hangs must not count as current.
+            applied: self.applied.1.min(self.stored),
             log_end: self.log_end,
             leader: self.settled_leader(),
             acknowledged: self.matched.iter().filter_map(has_entries).collect(),

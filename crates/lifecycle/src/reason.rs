@@ -50,6 +50,12 @@ pub enum Reason {
         "{0} cannot be elected, because it lacks entries that the witness has acknowledged: it was behind, or it runs etcd and has lost power while it led alone"
     )]
     BehindWitness(String),
+    /// The member serves without its disk. So many more voters may fail.
+    #[error("the disk of this member does not answer, and the member serves what the others store. {}", spare_disks(*.0))]
+    DiskBypassed(usize),
+    /// The member cannot serve without its disk. So many more voters may fail.
+    #[error("the disk of this member has stalled, and the member sends its clients to the others until it has caught up. {}", spare_disks(*.0))]
+    BehindDisk(usize),
     /// Two empty members have one name.
     #[error("the member at {0} and another one have the name {1:?}")]
     SameName(String, String),
@@ -68,6 +74,13 @@ pub enum Reason {
     /// The coordinator waits for a member.
     #[error("the member at {0} has not agreed to the new cluster")]
     NoPromise(String),
+}
+
+fn spare_disks(count: usize) -> String {
+    match count {
+        0 => "The cluster has no disk to spare".into(),
+        _ => format!("The cluster can spare at most {count} more"),
+    }
 }
 
 impl Reason {
@@ -114,6 +127,10 @@ impl Reason {
             Reason::BehindWitness(..) => (
                 State::Quorum,
                 "Start the other member with data. If that is lost for good, etcdutl recover gives those entries up; see docs/start/two-sites.md",
+            ),
+            Reason::DiskBypassed(_) | Reason::BehindDisk(_) => (
+                State::Disk,
+                "Stop no other member. Repair the disk, or replace this member; see docs/run/slow-disks.md",
             ),
             Reason::SameName(..) => (State::Init, "Give each member a --name of its own"),
             Reason::OtherSize(..) => (State::Init, "Give all members the same --cluster-size"),

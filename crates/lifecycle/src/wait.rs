@@ -33,6 +33,8 @@ pub enum State {
     Quorum,
     /// Another program runs under the ID of the witness.
     Witness,
+    /// The disk of the log does not answer.
+    Disk,
 }
 
 impl State {
@@ -53,6 +55,7 @@ impl State {
             State::Log => "log",
             State::Quorum => "quorum",
             State::Witness => "witness",
+            State::Disk => "disk",
         }
     }
 }
@@ -76,6 +79,8 @@ pub enum Topic {
     Record,
     /// An election that cannot succeed.
     Quorum,
+    /// A write of the log.
+    Disk,
 }
 
 /// Why a member does not go on.

@@ -23,6 +23,8 @@ pub struct Batch {
     buckets: [Changes; BUCKETS],
     ops: usize,
     bytes: usize,
+    /// Whether it deletes revisions.
+    is_compacting: bool,
 }
 
 impl Batch {
@@ -40,6 +42,7 @@ impl Batch {
 
     fn change(&mut self, bucket: Bucket, key: &[u8], value: Change) {
         self.ops += 1;
+        self.is_compacting |= bucket == Bucket::Key && value.is_none();
         self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
         self.buckets[bucket.slot()].insert(key, value);
     }
@@ -240,18 +243,25 @@ impl Backend {
         self.shared.read().poisoned
     }
 
-    /// Size of the file in bytes.
+    /// Size of the file in bytes, with the growth that the buffered changes need.
     pub fn size(&self) -> u64 {
-        self.file().size()
+        self.sizes().0
     }
 
-    /// Size of the used part of the file, in bytes.
+    /// Size of the used part of the file and of the buffered changes, in bytes.
     pub fn size_in_use(&self) -> u64 {
-        self.file().size_in_use()
+        self.sizes().1
     }
 
-    fn file(&self) -> Arc<dyn FileView> {
-        self.shared.read().file.clone()
+    fn sizes(&self) -> (u64, u64) {
+        /// Sizes are whole pages, as those of the file.
+        const PAGE_BYTES: usize = 4096;
+        let shared = self.shared.read();
+        // Only the next commit counts, and only if it frees nothing. Behind a hanging disk the buffer grows, however much is compacted.
+        let next = shared.frozen.as_deref().unwrap_or(&shared.live);
+        let buffered = if next.is_compacting { 0 } else { next.bytes };
+        let in_use = shared.file.size_in_use() + (buffered - buffered % PAGE_BYTES) as u64;
+        (shared.file.size().max(in_use), in_use)
     }
 }
 

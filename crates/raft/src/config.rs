@@ -59,6 +59,10 @@ pub struct Config {
     /// A follower acknowledges an append without entries only if it has not acknowledged the same index since the last
     /// heartbeat. The leader sends such an append to announce a new commit index, and needs no response to it.
     pub skip_repeated_acks: bool,
+    /// Only promises wait for the storage. Committed entries are returned for applying before they are durable on this member,
+    /// rejections of appends leave at once, and heartbeat responses carry a receipt. The caller must not store what it has applied
+    /// before the log has it.
+    pub runs_ahead_of_storage: bool,
     /// The leader answers a follower's read without heartbeats if the two are a quorum. The follower accepts the response
     /// only if its term is not higher, which proves as much as its response to a heartbeat.
     pub requester_confirms_reads: bool,
@@ -93,6 +97,7 @@ impl Default for Config {
             disable_proposal_forwarding: false,
             forward_in_term: false,
             skip_repeated_acks: false,
+            runs_ahead_of_storage: false,
             requester_confirms_reads: false,
             counts_late_votes: false,
             disable_conf_change_validation: false,

@@ -124,6 +124,11 @@ impl<S: Storage> RaftLog<S> {
             entries.drain(..skip);
             self.append(entries);
         }
+        let commit = if injected_bug!("received-is-committed") {
+            last_new
+        } else {
+            commit
+        };
         self.commit_to(commit.min(last_new))?;
         Ok(Some(last_new))
     }

@@ -153,10 +153,9 @@ impl<S: Storage> RawNode<S> {
             || r.log.has_next_committed(self.apply_unstable())
     }
 
-    /// Whether committed entries may be applied before they are durable on this member. This is safe only if the
-    /// caller does both before the next `Ready`.
+    /// Whether committed entries may be applied before they are durable on this member.
     fn apply_unstable(&self) -> bool {
-        !self.async_storage_writes
+        !self.async_storage_writes || self.raft.runs_ahead_of_storage()
     }
 
     /// Returns the work to do. The caller must do all of it. Without asynchronous storage writes, it must also call
@@ -388,6 +387,18 @@ impl<S: Storage> RawNode<S> {
     #[must_use]
     pub fn last_index(&self) -> LogIndex {
         self.raft.log.last_index()
+    }
+
+    /// The index up to which the storage is known to have this log. It means nothing while a snapshot is unstable.
+    #[must_use]
+    pub fn stored_index(&self) -> LogIndex {
+        self.raft.log.unstable.offset - 1
+    }
+
+    /// The index up to which entries were returned for writing.
+    #[must_use]
+    pub fn submitted_index(&self) -> LogIndex {
+        self.raft.log.unstable.offset_in_progress - 1
     }
 
     /// For a leader: an index after which its log has no membership change.

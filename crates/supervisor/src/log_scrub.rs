@@ -17,7 +17,7 @@ use ferrite_wal::{DamagedSegment, Error};
 /// Interval between two steps of a [`Replacement`]. It leaves time for a commit of the database.
 pub const STEP_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Returns the damaged segments, oldest first. `applied` is the member's applied index before the call.
+/// Returns the damaged segments, oldest first. `applied` is an index that the member has applied and stored before the call.
 ///
 /// # Errors
 /// The directory or a segment cannot be opened or read, for another reason than damage.

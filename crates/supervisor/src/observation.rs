@@ -43,6 +43,7 @@ pub fn observe(node: &Node) -> Observation {
         leader: status.leader(),
         term: status.term(),
         committed: status.committed(),
+        stored: status.stored(),
         log_end: (status.last_term(), status.last_index()),
         matched: status.matched(),
         links: others.chain([(node.member_id(), Link::Stable)]).collect(),

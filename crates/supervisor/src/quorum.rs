@@ -1,8 +1,9 @@
-//! Tells the operator why a member has no leader.
+//! Tells the operator why a member has no leader, and when its disk is missing from the quorum.
 
 use std::time::Duration;
 
 use ferrite_lifecycle::{Reason, Topic, Wait};
+use ferrite_node::state::status::DiskState;
 use ferrite_node::{Node, hex};
 use ferrite_proto::MemberId;
 
@@ -40,6 +41,7 @@ pub(crate) async fn report(supervisor: Supervisor, node: Node) {
         let has_false_witness = node.status().core().leadership.has_false_witness;
         let wait = wait.or_else(|| has_false_witness.then(|| Reason::FalseWitness.wait()));
         supervisor.set_wait(Topic::Quorum, wait);
+        supervisor.set_wait(Topic::Disk, disk_wait(&node));
         if node.status().leader() != MemberId::NONE {
             since = now;
             next = now + first;
@@ -50,7 +52,20 @@ pub(crate) async fn report(supervisor: Supervisor, node: Node) {
     }
 }
 
-/// Which voters a member without a leader can reach.
+fn disk_wait(node: &Node) -> Option<Wait> {
+    let reason = match node.status().core().leadership.disk {
+        DiskState::Working | DiskState::Stalled => return None,
+        DiskState::Bypassed => Reason::DiskBypassed,
+        DiskState::Behind => Reason::BehindDisk,
+    };
+    let VoterReachability {
+        voters, reached, ..
+    } = VoterReachability::of(node);
+    let is_voter = (node.published().cluster().voters()).any(|it| it.id == node.member_id());
+    Some(reason(reached.saturating_sub(voters / 2 + 1 + usize::from(is_voter))).wait())
+}
+
+/// Which voters a member can reach.
 struct VoterReachability {
     voters: usize,
     reached: usize,

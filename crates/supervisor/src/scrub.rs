@@ -105,8 +105,13 @@ async fn scrub_database(node: &Node) -> Result<usize, String> {
 /// Returns the number of damaged segments, and has them replaced.
 async fn scrub_log(supervisor: &Supervisor, node: &Node) -> Result<usize, String> {
     let damaged = paced(node, |node, pause| {
-        log_scrub::find_damage(node.disk(), node.config(), node.applied_index(), pause)
-            .map_err(|error| error.to_string())
+        log_scrub::find_damage(
+            node.disk(),
+            node.config(),
+            node.applied_index().min(node.status().stored()),
+            pause,
+        )
+        .map_err(|error| error.to_string())
     })
     .await?;
     for segment in &damaged {

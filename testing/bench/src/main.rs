@@ -5,12 +5,14 @@
 mod api_connection;
 mod background_load;
 mod backup;
+mod bad_disk;
 mod budget;
 mod capacity;
 mod client;
 mod closed_loop;
 mod compare;
 mod counts;
+mod device_writes;
 mod error;
 mod exercise;
 mod failover;
@@ -78,7 +80,11 @@ enum Commands {
     /// The gateway and the gRPC proxy of etcd and of Ferrite in turn, in front of the same member.
     Proxies(ProxiesArgs),
     /// CPU time and memory of three members without clients, etcd and Ferrite side by side.
-    Idle(IdleArgs),
+    Idle(TimedArgs),
+    /// What the clients of a member see while its syncs are slow or hang, with etcd and with Ferrite.
+    BadDisk(TimedArgs),
+    /// The bytes that a member of a quiet cluster writes to a loop device, and its restart after `kill -9`. It needs root.
+    DeviceWrites(TimedArgs),
     /// How long a client that repeats its put every 250 ms waits after `kill -9` of the leader, with Ferrite and with etcd.
     Failover(FailoverArgs),
     /// What `etcdutl backup` costs: the time of a restore, CPU time and memory.
@@ -335,7 +341,7 @@ struct FailoverArgs {
 }
 
 #[derive(Args)]
-struct IdleArgs {
+struct TimedArgs {
     #[command(flatten)]
     programs: Programs,
     /// For how long to measure.
@@ -453,7 +459,9 @@ fn main() -> ExitCode {
         Commands::Kubernetes(args) => kubernetes(&args),
         Commands::FloorMember(args) => floor::serve(&args).map_err(Error::io("serving")),
         Commands::Proxies(args) => proxies(&args),
-        Commands::Idle(args) => idle(&args),
+        Commands::Idle(args) => timed("idle", &args, idle::run),
+        Commands::BadDisk(args) => timed("bad-disk", &args, bad_disk::run),
+        Commands::DeviceWrites(args) => timed("device-writes", &args, device_writes::run),
         Commands::Large(args) => args.run(),
         Commands::Flood(args) => args.run(),
         Commands::Repair(args) => args.run(),
@@ -491,11 +499,15 @@ fn run(args: RunArgs) -> Result<()> {
     Ok(())
 }
 
-fn idle(args: &IdleArgs) -> Result<()> {
+fn timed(
+    name: &str,
+    args: &TimedArgs,
+    run: impl AsyncFnOnce(&[Program], std::time::Duration) -> Result<String>,
+) -> Result<()> {
     let programs = args.programs.both()?;
     let long = std::time::Duration::from_secs(args.seconds.max(1));
-    let table = until_interrupted(idle::run(&programs, long))?;
-    args.output.publish("idle", &headed(&programs, "", &table))
+    let table = until_interrupted(run(&programs, long))?;
+    args.output.publish(name, &headed(&programs, "", &table))
 }
 
 fn failover(args: &FailoverArgs) -> Result<()> {

@@ -95,10 +95,14 @@ impl Surroundings {
     }
 
     /// Starts a member, which ends with the calling thread at the latest.
-    pub(crate) fn spawn(&self, mut command: Command) -> Result<Process> {
+    pub(crate) fn spawn(&self, command: Command) -> Result<Process> {
+        self.spawn_on(None, command)
+    }
+
+    fn spawn_on(&self, disk: Option<&SlowDisk>, mut command: Command) -> Result<Process> {
         let failed = Error::io(format!("starting {}", command.get_program().display()));
         kill_with_parent(&mut command);
-        let spawned = match &self.disk {
+        let spawned = match disk.or(self.disk.as_ref()) {
             Some(disk) => disk.spawn(command),
             None => command.spawn(),
         };
@@ -159,6 +163,8 @@ pub struct Cluster {
     // Members end before their data is deleted.
     members: Vec<Member>,
     surroundings: Surroundings,
+    /// A disk for each member, instead of the common one. It counts from the next start.
+    pub(crate) own_disks: Vec<SlowDisk>,
 }
 
 impl Cluster {
@@ -193,6 +199,7 @@ impl Cluster {
             voters: size,
             members,
             surroundings,
+            own_disks: Vec::new(),
         };
         for member in 0..size {
             cluster.spawn(member)?;
@@ -364,7 +371,10 @@ impl Cluster {
         if conditions.tls {
             command.args(["--auto-tls", "--peer-auto-tls"]);
         }
-        self.members[index].child = Some(self.surroundings.spawn(command)?);
+        self.members[index].child = Some(
+            self.surroundings
+                .spawn_on(self.own_disks.get(index), command)?,
+        );
         Ok(())
     }
 

@@ -19,6 +19,9 @@ use crate::rename_fault::{RENAME, RenameFault};
 /// A command for the launcher thread, and the channel for its result.
 type Launch = (Command, mpsc::Sender<io::Result<Child>>);
 
+/// Interval between two checks whether hanging syncs may end.
+const HANG_POLL: Duration = Duration::from_millis(10);
+
 /// The calls that fail.
 #[derive(Debug, Default)]
 struct Faults {
@@ -75,7 +78,7 @@ impl SlowDisk {
         Ok(disk)
     }
 
-    /// Changes the time for the following syncs.
+    /// Changes the time for the following syncs. With [`Duration::MAX`] they hang until the next change.
     pub fn set_sync_time(&self, sync_time: Duration) {
         let micros = u64::try_from(sync_time.as_micros()).unwrap_or(u64::MAX);
         self.sync_us.store(micros, Ordering::Relaxed);
@@ -171,10 +174,20 @@ fn install_filter(reports_reads: bool) -> io::Result<OwnedFd> {
 /// Answers each read and rename at once, and each sync when it is due. Returns when the launcher and all its processes have ended.
 fn answer_calls(notifications: &OwnedFd, sync_us: &AtomicU64, faults: &Mutex<Faults>) {
     let mut waiting: VecDeque<(Instant, u64)> = VecDeque::new();
+    let mut hanging = Vec::new();
     loop {
-        let events = poll(notifications, waiting.front().map(|(due, _)| *due));
+        let next_check = hanging.first().map(|_| Instant::now() + HANG_POLL);
+        let events = poll(
+            notifications,
+            next_check.or(waiting.front().map(|(due, _)| *due)),
+        );
+        let sync_us = sync_us.load(Ordering::Relaxed);
+        if sync_us != u64::MAX {
+            hanging
+                .drain(..)
+                .for_each(|id| resume(notifications, id, None));
+        }
         if events & libc::POLLIN != 0 {
-            let due = Instant::now() + Duration::from_micros(sync_us.load(Ordering::Relaxed));
             match receive(notifications) {
                 Some(call) if libc::c_long::from(call.data.nr) == libc::SYS_pread64 => {
                     let error = lock(faults).reads.fails(&call).then_some(libc::EIO);
@@ -184,7 +197,9 @@ fn answer_calls(notifications: &OwnedFd, sync_us: &AtomicU64, faults: &Mutex<Fau
                     let executed = lock(faults).rename.take_if(|it| it.execute(&call));
                     resume(notifications, call.id, executed.map(|_| libc::EIO));
                 }
+                Some(call) if sync_us == u64::MAX => hanging.push(call.id),
                 Some(call) => {
+                    let due = Instant::now() + Duration::from_micros(sync_us);
                     let position = waiting.partition_point(|(other, _)| *other <= due);
                     waiting.insert(position, (due, call.id));
                 }

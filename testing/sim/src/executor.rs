@@ -294,7 +294,7 @@ impl World {
                 }
             }
         }
-        for (_, readers) in effects.reads_failed {
+        for readers in effects.reads_failed {
             for reader in readers {
                 self.refused(reader);
             }
@@ -504,6 +504,12 @@ impl World {
                 self.push_raft(member_index, Input::Persisted(persisted));
             }
         }
+        for input in effects.commit {
+            if !self.continue_or_crash(member_index) {
+                return;
+            }
+            self.push_commit(member_index, input);
+        }
     }
 
     fn run_apply(&mut self, member_index: usize) {
@@ -674,7 +680,7 @@ impl World {
             if !self.continue_or_crash(member_index) {
                 return;
             }
-            self.push_commit(member_index, input);
+            self.push_log(member_index, log::Input::Commit(input));
         }
         for input in effects.raft {
             if !self.continue_or_crash(member_index) {
@@ -705,18 +711,14 @@ impl World {
         }
     }
 
-    /// Checks that only durable entries are applied, that the revision never decreases, and that the state of all
+    /// Checks that the revision never decreases, and that the state of all
     /// members is equal at the same index.
     fn check_applied(&mut self, member_index: usize) -> Result<(), String> {
-        let lies = self.mutation.is_some();
         let Some(running) = self.running(member_index) else {
             return Ok(());
         };
         let applier = running.stages.apply.applier();
-        let (index, durable) = (applier.progress().index, running.stages.log.durable_index());
-        if index > durable && !lies {
-            return Err(format!("has applied entry {index}, durable are {durable}"));
-        }
+        let index = applier.progress().index;
         let revision = applier.store().current_revision();
         if revision < running.revision {
             return Err(format!(

@@ -24,6 +24,7 @@ impl World {
             return;
         };
         let applied = running.stages.apply.applier().progress().index;
+        let applied = applied.min(running.stages.raft.leadership().stored);
         let Ok(damaged) =
             log_scrub::find_damage(&member.faulty_disk, &member.config, applied, &mut || {})
         else {

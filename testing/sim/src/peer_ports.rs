@@ -151,6 +151,7 @@ impl Network for PeerPorts<'_> {
             leader: seen.leader,
             term: seen.term,
             committed: seen.committed,
+            stored: seen.stored,
             log_end: (seen.last_term, seen.last_index),
             received: 0,
             matched: (running.stages.raft.core().progress())

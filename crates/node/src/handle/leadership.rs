@@ -46,7 +46,13 @@ impl Node {
         };
         let started = Instant::now();
         let outcome = self.propose(list_alarms).await;
-        if outcome.is_err() || 2 * started.elapsed() > self.config().election_timeout() {
+        let is_late = || 2 * started.elapsed() > self.config().election_timeout();
+        // The answer has not waited for the disk of this member.
+        let index = self.applied_index();
+        while self.status().stored() < index && !is_late() {
+            tokio::time::sleep(self.config().tick / 10).await;
+        }
+        if outcome.is_err() || is_late() {
             return Err(TooSlowToLead);
         }
         (self.0.links.raft).push(Input::TransferLeader(self.0.member_id));

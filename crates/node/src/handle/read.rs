@@ -18,7 +18,7 @@ impl Node {
     /// is applied on this member.
     ///
     /// # Errors
-    /// [`Error::LeaderChanged`], [`Error::Timeout`], [`Error::Stopped`].
+    /// [`Error::Timeout`], [`Error::Stopped`].
     pub fn linearizable(&self) -> impl Future<Output = Result<(), Error>> + Send {
         self.read_round(false)
     }

@@ -302,7 +302,7 @@ impl Node {
         read: impl Future<Output = Result<(), Error>>,
     ) -> Result<(), Error> {
         match self.while_led_by(self.0.member_id, read).await {
-            None | Some(Err(Error::LeaderChanged)) => Err(Error::NotPrimary),
+            None => Err(Error::NotPrimary),
             Some(read) => read,
         }
     }

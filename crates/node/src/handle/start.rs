@@ -177,7 +177,11 @@ impl Node {
         // A thread that has ended with an error drops the sender, and then there is nothing to wait for.
         // Damage can prevent the commit. The log has the entries.
         if self.0.links.repair.lock().stall().is_none() {
-            let _ended = flushed.recv_timeout(Duration::from_secs(10));
+            // The commit waits for a slow log, and so does the end of the log's thread.
+            while flushed.recv_timeout(Duration::from_secs(10))
+                == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
+                && !self.log_write_age().is_zero()
+            {}
         }
         self.0.links.apply.close();
         panicked |= threads.apply.join().is_err();
@@ -229,6 +233,7 @@ fn log_thread(
         pacer: links.pacer.clone(),
         queue: links.wal.clone(),
         raft: Box::new(move |persisted| raft.push_all(persisted)),
+        commit: links.commit.clone(),
         apply: links.apply.clone(),
         transport: transport.clone(),
         watch: links.sync_timer.clone(),

@@ -41,6 +41,11 @@ pub const EXCESS_PERIODS: usize = 8;
 /// The limit adds at most 100 wake-ups a second.
 pub const PUT_RUN_MAX: Duration = Duration::from_millis(10);
 
+/// The default of `--backend-batch-interval`. The log has every write, so a commit of the database only shortens the next start.
+pub const BATCH_INTERVAL: Duration = Duration::from_secs(10);
+/// A commit is due when its entries have taken this long to apply. A start applies at most two such batches again.
+pub const REPLAY_TIME_MAX: Duration = Duration::from_millis(250);
+
 /// An operator's rate lets this much of itself pass at once, so that a client below the rate never waits.
 pub const RATE_BURST: Duration = Duration::from_secs(1);
 /// One request uses up at most this much of a rate, which keeps the arithmetic of times in range.

@@ -193,6 +193,7 @@ fn raft_config(
         // Needed to propose again what was lost with a leader: see `stage::unconfirmed`.
         forward_in_term: true,
         skip_repeated_acks: true,
+        runs_ahead_of_storage: true,
         requester_confirms_reads: true,
         counts_late_votes: true,
         disable_conf_change_validation: false,

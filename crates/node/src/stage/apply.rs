@@ -38,7 +38,7 @@ use super::compaction;
 use super::pacer::Pacer;
 use super::raft::{ApplyJob, Input as RaftInput};
 use crate::channel::mailbox::ReplyBatch;
-use crate::pacing::constants::PUT_RUN_MAX;
+use crate::pacing::constants::{PUT_RUN_MAX, REPLAY_TIME_MAX};
 use crate::state::leases::LeaseChange;
 use crate::state::publisher::Publisher;
 use crate::state::watch_hub::{WatchChange, WatchHub};
@@ -104,7 +104,7 @@ pub struct Effects<R> {
     pub events: Vec<Event>,
     /// Changes for watchers, in order.
     pub watch: Vec<WatchChange>,
-    /// Inputs for the commit stage.
+    /// Inputs for the commit stage. They go through the [log stage](super::log).
     pub commit: Vec<CommitInput>,
     /// Inputs for the raft stage.
     pub raft: Vec<RaftInput<R>>,
@@ -202,6 +202,8 @@ pub struct ApplyStage {
     held: VecDeque<Input>,
     /// When the buffered changes must be passed to the commit stage.
     freeze_at: Option<Instant>,
+    /// The bytes of the entries since the last batch, which stay in memory, and the time that a start would take to apply them.
+    replay: (usize, Duration),
     /// Whether the commit stage is writing a batch.
     committing: bool,
     compaction: compaction::Schedule,
@@ -235,7 +237,8 @@ impl ApplyStage {
             cluster: Arc::new(applier.cluster().clone()),
             waiting: BlockedOn::Nothing,
             held: VecDeque::new(),
-            freeze_at: Some(now + params.batch_interval),
+            freeze_at: Some(now),
+            replay: Default::default(),
             committing: false,
             compaction,
             waiters: CommitWaiters::default(),
@@ -395,7 +398,7 @@ impl ApplyStage {
                 } else {
                     self.applier.set_storage_version(version);
                 }
-                self.dirty(now);
+                self.commit_soon(now);
                 Ok(())
             }
             Input::Repair(order) => {
@@ -409,6 +412,7 @@ impl ApplyStage {
             }
             Input::ForceSnapshot => {
                 self.force_snapshot = true;
+                self.commit_soon(now);
                 Ok(())
             }
             Input::FlushAfterCompaction(reply) if self.compaction.is_active() => {
@@ -514,8 +518,10 @@ impl ApplyStage {
                     entry.index,
                     Arc::clone(&self.cluster),
                 ));
+                self.commit_soon(now);
             }
             self.note_due_snapshot();
+            self.count_replay(entry, took, now);
             self.freeze_if_full(now, effects);
             self.retain(entry);
             if self.is_blocked() {
@@ -617,6 +623,7 @@ impl ApplyStage {
             // The members soon compare the hash of this compaction.
             effects.hashes.extend(self.applier.store().take_hash_job());
             self.compaction.begin(now);
+            self.commit_soon(now);
             if *physical {
                 if let (true, Ok(response)) = (answered_here(applied.request_id), applied.outcome) {
                     let revision = self.applier.store().compact_revision();
@@ -672,11 +679,31 @@ impl ApplyStage {
         }
     }
 
+    /// Ends the batch with the next timeout, whatever the interval.
+    fn commit_soon(&mut self, now: Instant) {
+        self.freeze_at = Some(now);
+    }
+
+    /// Entries that change little, such as refused transactions, never fill a batch. A `.snap` file does not wait for one either.
+    fn count_replay(&mut self, entry: &Entry, took: Duration, now: Instant) {
+        let (bytes, time) = &mut self.replay;
+        *bytes += size_of::<Entry>() + entry.data.len();
+        *time += took;
+        if *bytes >= self.params.batch_bytes
+            || *time >= REPLAY_TIME_MAX
+            || self.force_snapshot
+            || !self.due_snapshots.is_empty()
+        {
+            self.commit_soon(now);
+        }
+    }
+
     /// Passes a full batch to the commit stage at once. If the commit stage is still writing the previous batch and
     /// the buffer is full too, apply waits.
     fn freeze_if_full<R>(&mut self, now: Instant, effects: &mut Effects<R>) {
         let (ops, bytes) = self.applier.backend().live();
         if ops >= self.params.batch_limit || bytes >= self.params.batch_bytes {
+            self.commit_soon(now);
             self.freeze(now, effects);
         }
         if self.committing && self.applier.backend().pending().1 >= self.params.buffer_bytes_max {
@@ -718,6 +745,7 @@ impl ApplyStage {
         }
         self.compaction.begin_commit(now);
         self.committing = true;
+        self.replay = Default::default();
         self.frozen_position = progress;
         effects.commit.push(CommitInput::Commit(CommitJob {
             batch,
@@ -742,6 +770,7 @@ impl ApplyStage {
                 "finished scheduled compaction"
             );
             self.waiters.compacted(Revision(revision));
+            self.commit_soon(now);
         } else if !self.compaction.is_active() {
             (self.waiters).compacted(Revision(self.applier.store().compact_revision()));
         }

@@ -66,6 +66,16 @@ pub enum Input {
     ContinueDefrag,
 }
 
+impl std::fmt::Debug for Input {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Input::Commit(job) => write!(out, "Commit({})", job.progress.index),
+            Input::Install { received } => write!(out, "Install({})", received.display()),
+            other => std::mem::discriminant(other).fmt(out),
+        }
+    }
+}
+
 /// What the apply stage must know about damage and its repair.
 pub enum Report {
     /// This batch has met damage, for this reason. Nothing was written.

@@ -18,13 +18,11 @@ pub(super) fn keeps_term_and_vote(before: HardState, after: HardState) {
 #[track_caller]
 pub(super) fn needs_no_sync(message: &Message) {
     let kind = message.msg_type();
-    invariant!(
-        !matches!(
-            kind,
-            MessageType::MsgAppResp | MessageType::MsgVote | MessageType::MsgVoteResp
-        ),
-        "{kind:?} is sent without the log"
-    );
+    let is_promise = match kind {
+        MessageType::MsgAppResp => !message.reject,
+        _ => matches!(kind, MessageType::MsgVote | MessageType::MsgVoteResp),
+    };
+    invariant!(!is_promise, "{kind:?} is sent without the log");
 }
 
 /// Durable before acknowledged: the log has a granted vote, a candidate's vote for itself, or a later term.
@@ -42,7 +40,7 @@ pub(super) fn vote_is_logged(message: &Message, logged: HardState) {
     );
 }
 
-/// Applied only when durable on this member.
+/// The log comes first: it gets an entry before the apply stage does, and syncs it before the database does.
 #[track_caller]
 pub(super) fn applied_is_logged(applied: LogIndex, log_end: LogIndex) {
     invariant!(

@@ -1,6 +1,9 @@
 //! The log stage: owns the write-ahead log. It decides the order of writes, and which messages may be sent once they
 //! are durable.
 //!
+//! The apply stage runs ahead of the log, so its inputs for the commit stage pass through this queue. They follow the jobs with
+//! their entries and their term, and leave after the sync. The database therefore never has more than the log.
+//!
 //! File operations use the log's [`Fs`](ferrite_wal::fs::Fs), which a simulation replaces. After an error the stage
 //! must not be used again, because the contents of the disk are unknown.
 
@@ -14,8 +17,8 @@ use ferrite_proto::{LogIndex, MemberId, walpb};
 use ferrite_wal::snap::SnapDir;
 use ferrite_wal::{Error, Wal};
 
-use super::invariants;
 use super::raft::{PersistJob, Persisted};
+use super::{commit, invariants};
 
 /// Inputs of the stage.
 #[derive(Debug)]
@@ -24,6 +27,8 @@ pub enum Input {
     Persist(PersistJob),
     /// The database file and a `.snap` file cover the log up to this snapshot.
     Snapshot(walpb::Snapshot),
+    /// Pass this to the commit stage when all earlier jobs are durable.
+    Commit(commit::Input),
     /// Begin a new segment, because the last one is damaged.
     Cut,
     /// Remove the segments up to this sequence number, as far as no start needs them.
@@ -37,7 +42,7 @@ pub enum Input {
     },
 }
 
-/// What may happen now that a batch is durable. Execute the installs first, then send the messages, then notify raft.
+/// What may happen now that a batch is durable. Execute the installs first, then send the messages, then notify raft, and then the commit stage.
 #[derive(Debug, Default)]
 pub struct Effects {
     /// Raft snapshots that the apply stage must install before it applies later entries.
@@ -46,6 +51,8 @@ pub struct Effects {
     pub to_peers: Vec<Message>,
     /// Completed jobs, for the raft stage.
     pub persisted: Vec<Persisted>,
+    /// Inputs for the commit stage.
+    pub commit: Vec<commit::Input>,
     /// Why the process must stop now. In that case nothing is acknowledged.
     pub ends: Option<String>,
 }
@@ -118,6 +125,12 @@ impl LogStage {
                     self.persist(job, &mut effects)?;
                 }
                 Input::Snapshot(record) => self.snapshot(&record)?,
+                Input::Commit(input) => {
+                    if let commit::Input::Commit(job) = &input {
+                        invariants::applied_is_logged(job.progress.index, self.wal.last_index());
+                    }
+                    effects.commit.push(input);
+                }
                 Input::Cut => self.wal.cut()?,
                 Input::DiscardThrough(seq) => self.wal.discard_through(seq)?,
                 Input::Fault { marker, reason } => {

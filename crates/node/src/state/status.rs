@@ -22,6 +22,20 @@ fn changes_rights(entry: &Entry) -> bool {
             .is_ok_and(|request| ferrite_apply::changes_rights(&request))
 }
 
+/// What the disk of the log means for the clients of a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum DiskState {
+    /// No write has lasted an election timeout.
+    #[default]
+    Working,
+    /// One has, and nothing was committed without it.
+    Stalled,
+    /// The other members store the writes, and this one serves from memory.
+    Bypassed,
+    /// The other members store the writes, and this one cannot follow them. It sends its clients away.
+    Behind,
+}
+
 /// The leader and the log indexes, as this member knows them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Leadership {
@@ -50,6 +64,10 @@ pub struct Leadership {
     pub last_term: Term,
     /// Commit index.
     pub committed: LogIndex,
+    /// The index up to which the disk has the log.
+    pub stored: LogIndex,
+    /// The state of that disk.
+    pub disk: DiskState,
 }
 
 /// Details of the consensus core, for diagnostics.
@@ -81,6 +99,9 @@ pub struct Status {
     is_early: AtomicBool,
     local_reads_safe: AtomicBool,
     committed: AtomicU64,
+    stored: AtomicU64,
+    is_behind: AtomicBool,
+    behind_watch: watch::Sender<()>,
     last_index: AtomicU64,
     last_term: AtomicU64,
     elected: Mutex<Option<Instant>>,
@@ -112,6 +133,9 @@ impl Status {
             is_early: AtomicBool::new(false),
             local_reads_safe: AtomicBool::new(false),
             committed: AtomicU64::new(0),
+            stored: AtomicU64::new(0),
+            is_behind: AtomicBool::new(false),
+            behind_watch: watch::Sender::new(()),
             last_index: AtomicU64::new(0),
             last_term: AtomicU64::new(0),
             elected: Mutex::new(None),
@@ -151,6 +175,12 @@ impl Status {
         // leadership.
         self.local_reads_safe
             .store(seen.local_reads_safe, Ordering::Release);
+        self.stored.store(seen.stored.0, Ordering::Release);
+        let is_behind = seen.disk == DiskState::Behind;
+        if self.is_behind() != is_behind {
+            self.is_behind.store(is_behind, Ordering::Release);
+            self.behind_watch.send_replace(());
+        }
         if self.leader() != seen.leader {
             if seen.is_leader {
                 *self.elected.lock() = Some(now);
@@ -198,6 +228,21 @@ impl Status {
         self.local_reads_safe
             .load(Ordering::Acquire)
             .then(|| self.committed())
+    }
+
+    /// The index up to which the disk has the log.
+    pub fn stored(&self) -> LogIndex {
+        LogIndex(self.stored.load(Ordering::Acquire))
+    }
+
+    /// See [`DiskState::Behind`].
+    pub fn is_behind(&self) -> bool {
+        self.is_behind.load(Ordering::Acquire)
+    }
+
+    /// Subscribes to changes of [`Status::is_behind`].
+    pub fn watch_behind(&self) -> watch::Receiver<()> {
+        self.behind_watch.subscribe()
     }
 
     /// The last index of the log.

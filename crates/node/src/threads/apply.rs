@@ -22,6 +22,7 @@ use crate::channel::queue::QueueState;
 use crate::channel::shared_stage::SharedStage;
 use crate::stage::apply::{ApplyStage, Effects, Input as ApplyInput};
 use crate::stage::compaction;
+use crate::stage::log::Input as LogInput;
 use crate::stage::raft::Input;
 use crate::state::ReadWaiter;
 use crate::state::ids::hex;
@@ -226,7 +227,7 @@ impl ApplyThread {
             let _gone = self.links.events.send(event);
         }
         if !effects.commit.is_empty() {
-            self.links.commit.push_all(effects.commit);
+            (self.links.wal).push_all(effects.commit.into_iter().map(LogInput::Commit));
         }
         if !raft.is_empty() {
             self.raft.push_all(raft);

@@ -24,7 +24,7 @@ use crate::recovery::assemble::READ_RETRY_MS;
 use crate::recovery::log_fault;
 use crate::stage::apply::Input as ApplyInput;
 use crate::stage::log::Input as LogInput;
-use crate::stage::raft::{Effects, Input, RaftStage, ReadFailure};
+use crate::stage::raft::{Effects, Input, RaftStage};
 use crate::state::ReadWaiter;
 use crate::state::status::{Leadership, RaftStatus};
 
@@ -78,7 +78,7 @@ impl Worker for RaftThread {
         let before = self.stage.leadership();
         let is_waiting = |id| self.links.waiters.is_waiting(id);
         let effects = self.stage.step_for_clients(inputs.drain(..), is_waiting);
-        let log_bytes = self.stage.core().storage().bytes();
+        let log_bytes = self.stage.log_bytes();
         (self.links.memory.log).set(usize::try_from(log_bytes).unwrap_or(usize::MAX));
         self.note_election(before, &effects);
         self.note_stall(now);
@@ -366,14 +366,8 @@ impl RaftThread {
                 }
             }
         }
-        for (failure, waiters) in effects.reads_failed {
-            let error = match failure {
-                ReadFailure::LeaderChanged => Error::LeaderChanged,
-                ReadFailure::TimedOut => Error::Timeout,
-            };
-            for waiter in waiters {
-                waiter.send_in(&mut replies, Err(error.clone()));
-            }
+        for waiter in effects.reads_failed.into_iter().flatten() {
+            waiter.send_in(&mut replies, Err(Error::Timeout));
         }
         for id in effects.dropped {
             self.links.waiters.answer(id, Err(Error::Dropped));

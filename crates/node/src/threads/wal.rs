@@ -14,6 +14,7 @@ use super::OnFatal;
 use crate::channel::queue::{Queue, QueueState};
 use crate::channel::sync::{Arc, AtomicU64, Ordering};
 use crate::stage::apply::Input as ApplyInput;
+use crate::stage::commit::Input as CommitInput;
 use crate::stage::log::{Input as LogInput, LogStage};
 use crate::stage::pacer::Pacer;
 use crate::stage::raft::Input;
@@ -74,6 +75,8 @@ pub struct LogThread<R> {
     pub raft: Box<dyn Fn(Vec<Input<R>>) + Send>,
     /// Receives snapshots to install.
     pub apply: Queue<ApplyInput>,
+    /// Receives the inputs that have waited for the log.
+    pub commit: Queue<CommitInput>,
     /// Sends acknowledgements to peers.
     pub transport: Transport,
     /// Measures the sync in progress, to detect a stalled disk.
@@ -101,8 +104,9 @@ impl<R: Send + 'static> LogThread<R> {
     fn execute(&mut self, batch: &mut VecDeque<LogInput>) -> Result<Option<String>, WalError> {
         let started = Instant::now();
         self.watch.begin();
-        let effects = self.stage.step(batch)?;
+        let effects = self.stage.step(batch);
         self.watch.end();
+        let effects = effects?;
         let took = started.elapsed();
         if took > SLOW_SYNC {
             tracing::warn!(took = ?took, "expected-duration" = ?SLOW_SYNC, "slow fdatasync");
@@ -121,8 +125,13 @@ impl<R: Send + 'static> LogThread<R> {
         if effects.persisted.iter().any(|job| !job.entries.is_empty()) {
             self.pacer.record_write(started, started + took);
         }
-        let persisted = effects.persisted.into_iter().map(Input::Persisted);
-        (self.raft)(persisted.collect());
+        if !effects.persisted.is_empty() {
+            let persisted = effects.persisted.into_iter().map(Input::Persisted);
+            (self.raft)(persisted.collect());
+        }
+        if !effects.commit.is_empty() {
+            self.commit.push_all(effects.commit);
+        }
         Ok(None)
     }
 }

@@ -450,7 +450,7 @@ fn a_member_campaigns_in_the_middle_of_a_batch_whose_change_is_in_its_database()
 }
 
 #[test]
-fn an_entry_is_applied_only_when_the_term_of_its_commit_is_stored() {
+fn the_log_gets_the_term_of_a_commit_before_its_entries_are_applied() {
     let mut stage = stage((1..=5).map(MemberId).collect());
     let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));
     append
@@ -460,10 +460,13 @@ fn an_entry_is_applied_only_when_the_term_of_its_commit_is_stored() {
     let kind = MessageType::MsgHeartbeat;
     let mut heartbeat = fixtures::message(kind, MemberId(2), MemberId(1), Term(3));
     heartbeat.commit = LogIndex(1);
-    assert!(applied(&stage.clone().step([Input::Peer(heartbeat.clone())])).is_empty());
+    let effects = stage.step([Input::Peer(heartbeat)]);
+    assert_eq!(applied(&effects), ["old"]);
+    // A commit of the database queues behind this job.
+    let job = &effects.persist[0];
     assert_eq!(
-        applied(&settle(&mut stage, Input::Peer(heartbeat))),
-        ["old"]
+        (job.hard_state.map(|it| it.term), job.must_sync),
+        (Some(Term(3)), true)
     );
 }
 

@@ -95,8 +95,13 @@ impl<S: Storage> Raft<S> {
     fn handle_heartbeat(&mut self, m: Message) -> Result<(), Error> {
         self.log.commit_to(m.commit)?;
         // If an acknowledgement was lost, the leader sends an empty append after the response to this heartbeat.
-        self.acknowledged = LogIndex::ZERO;
+        // One that waits for the disk is not lost.
+        let receipt = self.receipt();
+        if receipt != self.acknowledged {
+            self.acknowledged = LogIndex::ZERO;
+        }
         let mut answer = new_message(MessageType::MsgHeartbeatResp, m.from);
+        answer.commit = receipt;
         answer.context = m.context; // the leader's context, unchanged
         self.send(answer);
         Ok(())

@@ -64,6 +64,9 @@ impl<S: Storage> Raft<S> {
             if injected_bug!("heartbeat-commits-all") {
                 m.commit = committed;
             }
+            if injected_bug!("heartbeat-commits-receipt") {
+                m.commit = pr.matched.max(pr.received).min(committed);
+            }
             m.context = context.clone();
             (m.from, m.term) = (self.id, self.term);
             pr.sent_commit(m.commit);
@@ -97,6 +100,7 @@ impl<S: Storage> Raft<S> {
     }
 
     fn handle_heartbeat_response(&mut self, m: &Message) {
+        let has_receipt = self.handle_receipt(m.from, m.commit);
         let Some(pr) = self.trk.progress.get_mut(&m.from) else {
             return;
         };
@@ -106,6 +110,7 @@ impl<S: Storage> Raft<S> {
         // everything in it may be lost.
         if pr.matched < self.log.last_index() || pr.state == ProgressState::Probe {
             self.send_append(m.from);
+            while has_receipt && self.maybe_send_append(m.from, false) {}
         } else if m.from == self.lead_transferee && self.election_elapsed < self.order_life() {
             // A removal may have held the order back, and etcd ignores it until it has applied every committed change.
             self.send_timeout_now(m.from);

@@ -11,6 +11,7 @@ mod follower;
 mod leader;
 mod proposal;
 mod read_index;
+mod receipt;
 mod snapshot;
 
 use ferrite_injected_bugs::{injected_bug, invariant};
@@ -185,6 +186,7 @@ impl<S: Storage> Raft<S> {
             _ => m.term = self.term,
         }
         match m.msg_type() {
+            MsgAppResp if m.reject && self.rejects_at_once() => self.msgs.push(m),
             MsgAppResp | MsgVoteResp | MsgPreVoteResp => self.msgs_after_append.push(m),
             _ => {
                 assert!(

@@ -33,6 +33,8 @@ impl fmt::Display for ProgressState {
 pub struct Progress {
     /// The follower's log matches the leader's up to this index.
     pub matched: LogIndex,
+    /// The last receipt of the follower. It only says from where to send.
+    pub(crate) received: LogIndex,
     /// The next index to send. The entries between `matched` and `next` are in flight.
     pub next: LogIndex,
     /// The highest commit index sent to the follower. It is lowered if the message was probably lost.
@@ -55,6 +57,7 @@ impl Progress {
     /// Forgets all that is known about the member's log.
     pub(crate) fn restart(&mut self, matched: LogIndex, next: LogIndex) {
         (self.matched, self.next) = (matched, next);
+        self.received = LogIndex::ZERO;
         self.sent_commit = LogIndex::ZERO;
         self.state = ProgressState::default();
         self.pending_snapshot = LogIndex::ZERO;
@@ -66,6 +69,7 @@ impl Progress {
     pub(crate) fn new(next: LogIndex, inflights: Inflights, is_learner: bool) -> Self {
         Self {
             matched: LogIndex::ZERO,
+            received: LogIndex::ZERO,
             next,
             sent_commit: LogIndex::ZERO,
             state: ProgressState::Probe,
@@ -84,7 +88,7 @@ impl Progress {
         self.inflights.reset();
     }
 
-    /// Starts to probe after the matched index, or after the snapshot if one was being sent, because it was probably
+    /// Starts to probe after the matched or received index, or after the snapshot if one was being sent, because it was probably
     /// installed.
     pub(crate) fn become_probe(&mut self) {
         let snapshot = match self.state {
@@ -92,13 +96,13 @@ impl Progress {
             _ => LogIndex::ZERO,
         };
         self.enter(ProgressState::Probe);
-        self.next = self.matched.max(snapshot) + 1;
+        self.next = self.matched.max(self.received).max(snapshot) + 1;
         self.sent_commit = self.sent_commit.min(self.next - 1);
     }
 
     pub(crate) fn become_replicate(&mut self) {
         self.enter(ProgressState::Replicate);
-        self.next = self.matched + 1;
+        self.next = self.matched.max(self.received) + 1;
     }
 
     pub(crate) fn become_snapshot(&mut self, index: LogIndex) {
@@ -152,6 +156,8 @@ impl Progress {
     /// Handles the rejection of an append that followed index `rejected`. The follower's log may match up to `hint`.
     /// Returns false if the rejection is outdated because of reordered or duplicate messages.
     pub(crate) fn maybe_decrease_to(&mut self, rejected: LogIndex, hint: LogIndex) -> bool {
+        // The follower may have crashed since its receipt.
+        self.received = self.received.min(hint).min(rejected.saturating_sub(1));
         if self.state == ProgressState::Replicate {
             if rejected <= self.matched {
                 return false;

@@ -469,7 +469,7 @@ fn node_config(
     let tick_ms = values.unsigned("heartbeat-interval");
     let election_ms = values.unsigned("election-timeout");
     let batch_interval = match values.duration("backend-batch-interval") {
-        Duration::ZERO => Duration::from_millis(100),
+        Duration::ZERO => ferrite_node::pacing::constants::BATCH_INTERVAL,
         other => other,
     };
     let or = |name: &str, default: u64| match values.unsigned(name) {

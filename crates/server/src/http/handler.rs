@@ -35,6 +35,10 @@ impl RequestHandler for Handler {
         self.services.answer(request.map(Into::into), remote).await
     }
 
+    fn refuses_grpc(&self) -> bool {
+        self.http.node.status().is_behind()
+    }
+
     fn background(&self) -> impl Future<Output = ()> + Send + 'static {
         self.http.node.clone().serve_mailbox()
     }

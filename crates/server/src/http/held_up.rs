@@ -5,6 +5,9 @@
 use std::time::Duration;
 
 use ferrite_node::Node;
+use ferrite_node::state::status::DiskState;
+
+use crate::net::refusal::BEHIND_DISK;
 
 /// The queue of each stage, and the stage's name in messages. Requests wait for the commit stage only if the buffer for
 /// changes is full.
@@ -29,8 +32,12 @@ fn busiest(node: &Node, stages: &[(&str, &'static str)]) -> Option<(&'static str
         is_held_up.then_some((load.since, queue, *name))
     });
     let (since, queue, name) = held_up.min()?;
+    let effect = match (queue, node.status().core().leadership.disk) {
+        ("wal", DiskState::Bypassed) => "only the other members store the writes",
+        _ => "requests wait for it",
+    };
     let reason = format!(
-        "{name} has been busy for {} ms, and requests wait for it",
+        "{name} has been busy for {} ms, and {effect}",
         since.as_millis()
     );
     Some((queue, reason))
@@ -49,7 +56,8 @@ async fn reason(node: &Node, stages: &[(&str, &'static str)]) -> Option<String> 
 
 /// Returns why writes are delayed; `None` if no stage is blocked.
 pub async fn writes_wait(node: &Node) -> Option<String> {
-    reason(node, &STAGES[..3]).await
+    let reason = reason(node, &STAGES[..3]).await;
+    reason.or_else(|| node.status().is_behind().then(|| BEHIND_DISK.into()))
 }
 
 /// Waits until a stage is found that delays linearizable reads, and returns the reason.

@@ -23,7 +23,7 @@ use http::uri::Authority;
 use loona_hpack::Decoder;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::net::connection::PREFACE;
+use crate::net::frames::PREFACE;
 
 const FRAME_HEADER: usize = 9;
 /// Maximum size of an incoming frame's payload: the protocol's default, which we never raise.

@@ -30,6 +30,7 @@ use crate::net::http2;
 use crate::net::keepalive::{CallGuard, KeepaliveStream};
 use crate::net::listeners::{BoundListener, Traffic, TransportSecurity};
 use crate::net::memory::{CallMemory, ClientMemory};
+use crate::net::refusal;
 use crate::net::small_frames::SmallFrames;
 use crate::telemetry::call::CountedResponseBody;
 use crate::telemetry::slow_requests::RemoteAddr;
@@ -50,6 +51,9 @@ pub trait RequestHandler: Send + Sync + 'static {
         traffic: Traffic,
         remote: &RemoteAddr,
     ) -> impl Future<Output = Response<CountedResponseBody>> + Send;
+
+    /// Whether new connections of gRPC clients are closed.
+    fn refuses_grpc(&self) -> bool;
 
     /// Runs on each serving thread for as long as the thread does.
     fn background(&self) -> impl Future<Output = ()> + Send + 'static;
@@ -332,7 +336,10 @@ async fn serve_connections<H: RequestHandler>(
                 () = slot.activity.close_requested.notified() => None,
                 _ = stopped.wait_for(|phase| *phase != Phase::Serving) => None,
             };
-            if let Some(established) = established {
+            if let Some(mut established) = established
+                && (!server.handler.refuses_grpc()
+                    || refusal::may_be_http(&mut established, traffic).await)
+            {
                 serve_connection(established, remote, traffic, &slot, server, stopped).await;
             }
             drop((slot, counted, guard));

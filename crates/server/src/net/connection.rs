@@ -15,6 +15,7 @@ use ferrite_tls::{HANDSHAKE_TIMEOUT, Rejected, ServerStream, looks_like_tls};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
+use crate::net::frames::{FrameTracker, HEADERS, PREFACE};
 use crate::net::listeners::{Traffic, TransportSecurity};
 
 /// The common name of a verified client certificate. With `--client-cert-auth` it is an extension of every request on
@@ -22,8 +23,6 @@ use crate::net::listeners::{Traffic, TransportSecurity};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateName(pub Arc<str>);
 
-/// The connection preface of HTTP/2.
-pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Maximum length of the request line in bytes; the same as etcd's.
 const LINE_MAX: usize = 4096;
 /// Time limit for sending the error to a client that speaks clear text on a TLS port.
@@ -282,6 +281,17 @@ impl<S: AsyncRead + Unpin> Rewind<S> {
                 return Ok(*first);
             }
             self.ahead().await?;
+        }
+    }
+
+    /// Whether a request of HTTP/2 is among the first frames. Waits until that is known.
+    pub(super) async fn has_request(&mut self) -> bool {
+        loop {
+            let mut found = false;
+            FrameTracker::of_client().walk(&self.head, |frame| found |= frame.kind == HEADERS);
+            if found || self.head.len() >= AHEAD || self.ahead().await.is_err() {
+                return found;
+            }
         }
     }
 

@@ -129,6 +129,13 @@ impl ConnectionLimit {
         self.limit
     }
 
+    /// Asks every open connection to close. Their calls get a short time to end.
+    pub fn close_all(&self) {
+        for activity in self.inner.lock().open.values() {
+            activity.close_requested.notify_one();
+        }
+    }
+
     /// Waits for a free slot and takes it.
     pub async fn acquire(&self) -> ConnectionSlot {
         loop {

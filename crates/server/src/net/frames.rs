@@ -1,7 +1,7 @@
 //! Finds the frames of HTTP/2 in a stream of bytes, for the layers below the HTTP/2 library.
 
-use crate::net::connection::PREFACE;
-
+/// The connection preface of HTTP/2.
+pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Length of a frame's header in bytes.
 pub const HEADER_BYTES: usize = 9;
 /// The type of a DATA frame.

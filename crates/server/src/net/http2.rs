@@ -41,7 +41,7 @@ pub fn builder<E>(calls: GrpcLimits, executor: E) -> http2::Builder<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::connection::PREFACE;
+    use crate::net::frames::PREFACE;
     use ::http::{Request, Response};
     use bytes::Bytes;
     use http_body_util::Empty;

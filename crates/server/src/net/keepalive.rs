@@ -379,8 +379,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for KeepaliveStream<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::connection::PREFACE;
     use crate::net::frames::HEADER_BYTES;
+    use crate::net::frames::PREFACE;
 
     fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
         let length = u32::try_from(payload.len()).expect("short").to_be_bytes();

@@ -10,6 +10,7 @@ pub mod http2;
 pub mod keepalive;
 pub mod listeners;
 pub mod memory;
+pub mod refusal;
 pub mod small_frames;
 pub mod tls;
 pub mod write_turns;

@@ -295,7 +295,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for SmallFrames<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::connection::PREFACE;
+    use crate::net::frames::PREFACE;
 
     /// The payload of each stream, and the frames other than plain DATA with their position in it.
     type Content = (BTreeMap<u32, Vec<u8>>, Vec<(u8, u8, u32, usize)>);

@@ -459,6 +459,10 @@ impl Frontend {
         };
         let memory = ClientMemory::new(config.node.budget(), Arc::clone(node.memory_usage()));
         tokio::spawn(Arc::clone(&memory).supervise());
+        tokio::spawn(crate::net::refusal::close_when_behind(
+            node.clone(),
+            connection_limit.clone(),
+        ));
         let services = ServiceParts {
             member,
             activity: Arc::default(),

@@ -197,6 +197,7 @@ impl WitnessNode {
             leader: stage.core.leader(),
             term: record.term,
             committed: index,
+            stored: index,
             log_end: record.last(),
             matched: BTreeMap::new(),
             links: self

@@ -155,6 +155,7 @@ fn run(cut: bool) {
     // If the disk fails, the process ends and waiting clients get no response.
     let (ending, raft_ending) = (Arc::clone(&waiters), raft_queue.clone());
     let log = LogThread {
+        commit: Queue::new(100),
         stage: LogStage::new(wal, snaps, MemberId(1), 0, LogIndex::ZERO),
         pacer: Pacer::new(Default::default(), std::time::Instant::now()),
         queue: log_queue.clone(),

@@ -16,7 +16,7 @@ use ferrite_lifecycle::history::Introduction;
 use ferrite_lifecycle::machine::{Action, Event, Machine};
 use ferrite_lifecycle::observation::Observation;
 use ferrite_lifecycle::orders::Orders;
-use ferrite_lifecycle::record::Record;
+use ferrite_lifecycle::record::{Record, Standing};
 use ferrite_lifecycle::rejoin::{Change, Link, Step};
 use ferrite_membership::{Cluster, ClusterId, Member};
 use ferrite_proto::{LogIndex, MemberId, Term};
@@ -425,6 +425,30 @@ impl Bystanders {
         )
     }
 
+    /// In a move of all voters, each stores the addresses of all before the first message.
+    fn check_agreement(&mut self, state: &State, at: usize) -> Result<(), String> {
+        let standing = |model: &Self, at: usize| {
+            model.machines[state.processes[at].machine]
+                .record()
+                .standing
+                .clone()
+        };
+        let own = standing(self, at);
+        if own.agreed.is_empty() {
+            return Ok(());
+        }
+        let has_stored = |its: Standing| {
+            own.moves.last().is_some_and(|it| its.moves.contains(it))
+                || [&its.agreed, &its.listing.places].contains(&&own.agreed)
+        };
+        let group = self.connected(state, at);
+        require(
+            group.into_iter().all(|to| has_stored(standing(self, to))),
+            at,
+            "exchanges messages with a member that has not stored its move",
+        )
+    }
+
     fn faults(&mut self, state: &State, at: usize, out: &mut Successors<State>) {
         let (mut killed, is_protected) = (state.clone(), self.is_protected(at));
         (killed.processes[at].is_up, killed.processes[at].leader) = (false, None);
@@ -518,6 +542,8 @@ impl System for Bystanders {
         let (mut out, all) = (Successors::default(), 0..state.processes.len());
         all.clone()
             .try_for_each(|at| self.check(at, &state.processes[at]))?;
+        all.clone()
+            .try_for_each(|at| self.check_agreement(state, at))?;
         for (kind, name) in STEPS {
             for at in all.clone() {
                 let Some(next) = self.step(state, at, kind)?.filter(|it| it != state) else {

@@ -136,6 +136,12 @@ fn real_moves_end_whole() {
             faults().min(3),
         );
     }
+    // Two voters stay here, which multiplies the states.
+    holds_for(
+        "move of 2 of 4",
+        Bystanders::new(Scene::Move(2), 4),
+        faults().saturating_sub(1).min(1),
+    );
 }
 
 #[cfg(feature = "mutations")]
@@ -150,7 +156,7 @@ fn the_checker_finds_each_way_to_believe_a_bystander() {
         ("any-address-is-accepted", Scene::Capture, 3),
         ("newest-is-believed", Scene::Drill, 3),
         ("bystander-removes", Scene::Drill, 3),
-        ("agreement-is-not-awaited", Scene::Capture, 5),
+        ("agreement-is-not-awaited", Scene::Move(2), 4),
     ] {
         finds(bug, || Bystanders::new(scene, voters));
     }

@@ -37,6 +37,7 @@ pub fn observation(id: MemberId, cluster: Arc<Cluster>) -> Observation {
         log_end: Default::default(),
         matched: BTreeMap::new(),
         links: BTreeMap::new(),
+        stored: LogIndex::MAX,
         is_corrupt: false,
         received: 0,
     }

@@ -30,6 +30,23 @@ impl Cluster {
         Err("the cluster does not become whole".into())
     }
 
+    /// Checks that all members apply what a leader commits, although one log stays delayed.
+    pub fn follow_without_disk(&mut self, mut state: State) -> Result<(), String> {
+        // A heartbeat reveals a lost message, the next one brings a receipt, and the last one the commit index.
+        for _ in 0..3 {
+            for at in 0..self.size() {
+                self.try_event(&mut state, Event::Tick, at)?;
+            }
+        }
+        let cores = || (0..self.size()).map(|at| self.raft(&state, at).core());
+        let has_leader =
+            cores().any(|it| it.is_leader() && cores().all(|other| other.term() == it.term()));
+        match !has_leader || self.is_whole(&state) {
+            true => Ok(()),
+            false => Err("a member waits for one hanging disk".into()),
+        }
+    }
+
     fn try_event(&mut self, state: &mut State, event: Event, at: usize) -> Result<(), String> {
         if self.is_possible(state, event, at) {
             self.cause(state, event, at, 0)?;

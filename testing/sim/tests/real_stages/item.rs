@@ -25,6 +25,8 @@ pub enum Item {
     Record(walpb::Snapshot),
     Apply(ApplyJob),
     Install(Snapshot),
+    /// The log stage passes the next input to the commit stage.
+    PassCommit,
     /// The commit stage handles its next input.
     Commit,
     /// The apply stage handles the next report of the commit stage.

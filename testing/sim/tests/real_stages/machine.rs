@@ -5,6 +5,7 @@ use std::io::Read as _;
 use std::time::{Duration, Instant};
 
 use ferrite_datadir::snapshot::{prepare, source};
+use ferrite_injected_bugs::is_enabled;
 use ferrite_membership::Cluster;
 use ferrite_node::RemoteCluster;
 use ferrite_node::recovery::assemble::Stages;
@@ -40,6 +41,8 @@ pub struct Summary {
     starts: u64,
     /// The term of each entry, and a hash of its data.
     log: BTreeMap<LogIndex, (Term, u64)>,
+    /// The same for the entries that the apply stage has got. The log may lack them, or have others.
+    taken: BTreeMap<LogIndex, (Term, u64)>,
     written: HardState,
     synced: HardState,
     snapshots: BTreeSet<LogIndex>,
@@ -49,6 +52,7 @@ pub struct Summary {
     pub removed: BTreeSet<MemberId>,
     in_database: LogIndex,
     /// The inputs of the commit stage and its reports, in words.
+    behind_log: VecDeque<String>,
     commits: VecDeque<String>,
     reports: VecDeque<String>,
     /// The inputs that the apply stage holds back during an installation.
@@ -65,6 +69,8 @@ pub struct Emitted {
 
 pub struct Machine {
     member: Member,
+    /// The inputs of the commit stage that wait in the queue of the log.
+    behind_log: VecDeque<commit::Input>,
     commits: VecDeque<commit::Input>,
     reports: VecDeque<apply::Input>,
     pub summary: Summary,
@@ -75,6 +81,7 @@ impl Machine {
         let (members, id) = (setup.initial_members, setup.ids[position]);
         let mut machine = Machine {
             member: Member::new(position, members, id, &setup.plan, 1, None)?,
+            behind_log: VecDeque::new(),
             commits: VecDeque::new(),
             reports: VecDeque::new(),
             summary: Summary {
@@ -113,6 +120,7 @@ impl Machine {
         (self.summary.written, self.summary.synced) = (state, state);
         self.note_applied();
         self.summary.in_database = self.summary.applied;
+        self.summary.taken.split_off(&(self.summary.applied + 1));
         Ok(())
     }
 
@@ -135,8 +143,18 @@ impl Machine {
             Item::Record(record) => {
                 self.write(setup, log::Input::Snapshot(record), &mut emitted)?
             }
-            Item::Apply(job) => self.apply(setup, apply::Input::Apply(job), &mut emitted)?,
+            Item::Apply(job) => {
+                let entries = job.entries.iter();
+                (self.summary.taken)
+                    .extend(entries.map(|it| (it.index, (it.term, hash_of(&it.data)))));
+                self.apply(setup, apply::Input::Apply(job), &mut emitted)?;
+            }
             Item::Install(it) => self.apply(setup, apply::Input::Install(it), &mut emitted)?,
+            Item::PassCommit => {
+                self.summary.behind_log.pop_front();
+                let input = self.behind_log.pop_front().expect("an input");
+                self.write(setup, log::Input::Commit(input), &mut emitted)?;
+            }
             Item::Commit => self.commit(&mut emitted)?,
             Item::Committed => {
                 self.summary.reports.pop_front();
@@ -159,10 +177,23 @@ impl Machine {
         let durable = self.member.disk.volume_copy();
         self.member.crash(false);
         self.member.disk.restore(&durable);
-        (self.commits, self.reports) = Default::default();
+        (self.behind_log, self.commits, self.reports) = Default::default();
         let summary = &mut self.summary;
-        (summary.commits, summary.reports, summary.held) = Default::default();
-        self.start(setup)
+        (
+            summary.behind_log,
+            summary.commits,
+            summary.reports,
+            summary.held,
+        ) = Default::default();
+        self.start(setup)?;
+        let Summary { taken, log, .. } = &self.summary;
+        match taken
+            .iter()
+            .find(|(index, entry)| log.get(index).is_some_and(|it| it != *entry))
+        {
+            Some((index, _)) => Err(format!("the database contradicts the log at entry {index}")),
+            None => Ok(()),
+        }
     }
 
     fn write(
@@ -192,7 +223,27 @@ impl Machine {
         outputs.extend(installs.map(|item| (Stage::Apply, item)));
         outputs.extend(sent.filter_map(|message| route(&setup.ids, message)));
         outputs.extend(synced.map(|input| (Stage::Synced, Item::Raft(input))));
+        for input in effects.commit {
+            self.queue_commit(input, emitted);
+        }
         Ok(())
+    }
+
+    fn queue_commit(&mut self, input: commit::Input, emitted: &mut Emitted) {
+        self.summary.commits.push_back(format!("{input:?}"));
+        self.commits.push_back(input);
+        emitted.outputs.push((Stage::Commit, Item::Commit));
+    }
+
+    /// Whether an injected bug lets a batch overtake the log.
+    fn overtakes_log(&self, input: &commit::Input) -> bool {
+        let commit::Input::Commit(job) = input else {
+            return false;
+        };
+        let has_index = self.summary.log.contains_key(&job.progress.index);
+        self.behind_log.is_empty()
+            && (is_enabled("database-overtakes-log")
+                || (has_index && is_enabled("database-waits-for-index")))
     }
 
     fn apply(
@@ -221,13 +272,13 @@ impl Machine {
             emitted.answered |= request_bit(id);
         }
         for input in effects.commit {
-            self.summary.commits.push_back(match &input {
-                commit::Input::Commit(job) => format!("commit {}", job.progress.index),
-                commit::Input::Install { received, .. } => received.display().to_string(),
-                _ => String::new(),
-            });
-            self.commits.push_back(input);
-            emitted.outputs.push((Stage::Commit, Item::Commit));
+            if self.overtakes_log(&input) {
+                self.queue_commit(input, emitted);
+                continue;
+            }
+            self.summary.behind_log.push_back(format!("{input:?}"));
+            self.behind_log.push_back(input);
+            emitted.outputs.push((Stage::Log, Item::PassCommit));
         }
         for input in effects.raft {
             if let Input::Membership(index, cluster) = &input {

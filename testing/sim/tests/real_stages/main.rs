@@ -31,6 +31,8 @@ struct Model {
     pre_vote: bool,
     /// Whether each batch is committed to the database. The leader then keeps no log for followers that lag.
     commits: bool,
+    /// Whether all members must follow their leader while the log of one is delayed.
+    hides_disk: bool,
     /// These happen first, in this order and without delays: each event, its member, and the queues that are delayed during it.
     /// What they have delayed is lost.
     before: &'static [(Event, usize, &'static [Queue])],
@@ -48,6 +50,7 @@ const ELECTIONS: Model = Model {
     absent: None,
     pre_vote: true,
     commits: false,
+    hides_disk: false,
     before: &[],
     events: &[Timeout, Timeout, Crash],
     may_delay: |stage| matches!(stage, Stage::Log | Stage::Link(_)),
@@ -158,6 +161,26 @@ const DEPOSED: Model = Model {
     ..ANY
 };
 
+const HANGING_DISK: Model = Model {
+    name: "a hanging disk beside elections and lost messages",
+    hides_disk: true,
+    events: &[Write, Timeout, Write],
+    may_delay: ELECTIONS.may_delay,
+    ..ANY
+};
+const RECEIPTS: Model = Model {
+    name: "receipts and a power failure",
+    events: &[Write, Tick, Crash],
+    ..HANGING_DISK
+};
+/// The deposed leader has an entry of its own, and needs no snapshot.
+const OVERWRITTEN: Model = Model {
+    name: "a member applies entries that replace those on its disk",
+    before: &[(Write, 0, CUT_OFF)],
+    events: &[Timeout, Tick, Crash],
+    ..DEPOSED
+};
+
 fn holds(model: &Model) {
     let faults = std::env::var("FERRITE_MODEL_FAULTS");
     let faults: usize = faults.map_or(0, |text| text.parse().expect("a number"));
@@ -202,6 +225,47 @@ fn snapshots_replace_the_log_and_the_membership() {
         .for_each(holds);
 }
 
+#[test]
+fn members_run_ahead_of_a_hanging_disk() {
+    [HANGING_DISK, RECEIPTS, OVERWRITTEN].iter().for_each(holds);
+}
+
+#[cfg(feature = "mutations")]
+#[test]
+fn the_checker_finds_each_wrong_way_to_run_ahead_of_a_disk() {
+    for (bug, model, harm) in [
+        (
+            "database-waits-for-index",
+            OVERWRITTEN,
+            "contradicts the log",
+        ),
+        ("received-is-committed", WRITES, "lacks a committed entry"),
+        ("receipt-is-acknowledgement", RECEIPTS, "has a log fault"),
+        ("heartbeat-commits-receipt", RECEIPTS, "has a log fault"),
+        (
+            "receipt-is-ignored",
+            HANGING_DISK,
+            "waits for one hanging disk",
+        ),
+        (
+            "rejection-waits-for-disk",
+            HANGING_DISK,
+            "waits for one hanging disk",
+        ),
+        ("database-overtakes-log", SNAPSHOTS, "cannot start"),
+    ] {
+        finds(bug, &model, harm);
+    }
+}
+
+#[cfg(feature = "mutations")]
+fn finds(bug: &'static str, model: &Model, harm: &str) {
+    ferrite_injected_bugs::enable(Some(bug));
+    let trace = search::check(model, 2).expect_err(bug);
+    println!("{bug}: {trace}");
+    assert!(trace.contains(harm));
+}
+
 #[cfg(feature = "mutations")]
 #[test]
 fn the_checker_finds_each_injected_bug() {
@@ -239,9 +303,6 @@ fn the_checker_finds_each_injected_bug() {
             "was applied before it began",
         ),
     ] {
-        ferrite_injected_bugs::enable(Some(bug));
-        let trace = search::check(&model, 2).expect_err(bug);
-        println!("{bug}: {trace}");
-        assert!(trace.contains(harm));
+        finds(bug, &model, harm);
     }
 }

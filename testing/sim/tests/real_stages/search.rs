@@ -85,6 +85,12 @@ impl Search<'_> {
         if state.held.is_empty() && self.healed.insert(hash, ()).is_none() {
             self.cluster.heal(state.clone())?;
         }
+        if self.model.hides_disk
+            && matches!(state.held[..], [(Stage::Log, _)])
+            && self.healed.insert(hash, ()).is_none()
+        {
+            self.cluster.follow_without_disk(state.clone())?;
+        }
         self.end_delays(&state, used, delays)?;
         self.cause_events(&state, used, delays)
     }

@@ -1,7 +1,7 @@
 //! The apply stage of a member whose database is damaged: it holds what has met the damage, and executes the orders of the repair.
 //!
 //! A fetched database is installed beneath raft, at exactly the last entry that this stage has taken. Raft hands over only entries
-//! that are committed and durable here, so the log stays as it is, and no reader sees the state go back.
+//! that are committed, and the installation waits until the log has them. So the log stays as it is, and no reader sees the state go back.
 //!
 //! | the fetched database is | the stage |
 //! |---|---|

@@ -4,9 +4,6 @@
 //! older than the change. A member that had lost the commit index would wait for the vote of a member that has left.
 //! For the same reason, a leader announces the removal of another voter only then: that voter leaves as soon as any member knows. Until
 //! then no client has an answer, and the old quorum counts. The leader announces all other commits at once.
-//!
-//! Every commit waits for the term in which this member has learned of it. A start takes all entries in the database for
-//! committed. Under an older term, the member would take a late append of that term for proof of a damaged log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,6 +41,11 @@ impl LoggedChanges {
         }
     }
 
+    /// Whether a change waits for the disk, or will once it is committed.
+    pub(super) fn has_unstored(&self) -> bool {
+        !self.unstored.is_empty()
+    }
+
     /// Notes a commit index that the log stage has written. It was synced if [`Self::needs_sync`] said so.
     pub(super) fn note_stored(&mut self, commit: LogIndex) {
         self.unstored.retain(|index, _| *index > commit);
@@ -65,15 +67,15 @@ impl<R> RaftStage<R> {
 
     /// Tells the core the last index that may take effect.
     pub(super) fn limit_commit(&mut self) {
-        let stored = self.raw.storage().hard_state();
         let (limit, leaving) = match self.changes.unstored.first_key_value() {
-            _ if stored.term < self.raw.term() => (stored.commit, None),
             Some((first, removed)) if !injected_bug!("apply-change-before-commit-is-stored") => {
                 (*first - 1, *removed)
             }
             _ => (LogIndex::MAX, None),
         };
-        self.raw.limit_commit(limit, leaving);
+        // Later entries may be changes that this stage has not seen.
+        self.raw
+            .limit_commit(limit.min(self.raw.submitted_index()), leaving);
     }
 
     /// Describes a difference between the core's membership and the one that was applied at `index`. A database from another

@@ -91,13 +91,18 @@ impl<R> RaftStage<R> {
             context: challenge.context.clone(),
             ..Message::default()
         };
+        effects.persist.push(self.sync_job(vec![answer]));
+    }
+
+    /// A job that only tries the disk, by writing the newest hard state again.
+    pub(super) fn sync_job(&mut self, responses: Vec<Message>) -> PersistJob {
         self.deferred = None;
-        effects.persist.push(PersistJob {
+        PersistJob {
             hard_state: Some(self.last_hard_state),
-            responses: vec![answer],
+            responses,
             must_sync: true,
             ..PersistJob::default()
-        });
+        }
     }
 
     /// Sees each message that the core emits. Returns whether it may be sent.
@@ -186,14 +191,21 @@ impl<R> RaftStage<R> {
     /// step down, because it has no successor, or because the transfer takes another election timeout.
     fn compare_quorums(&mut self) -> bool {
         let election_ticks = self.params.election_ticks;
-        // The leader's own clients wait for its disk, also if its quorum does not.
+        // A leader needs its own disk for snapshots and changes of the membership, also if its quorum does not.
         let own = self.disks.own.writes.current_ticks();
-        let present = self.quorum_ticks(own, |_| None).unwrap_or(0).max(own);
+        let quorum = self.quorum_ticks(own, |_| None);
+        let present = quorum.unwrap_or(0).max(own);
+        // A witness gets only what the leader has stored.
+        let serves = quorum.is_some_and(|it| it < election_ticks)
+            && self.has_room_ahead()
+            && !self.changes.has_unstored()
+            && !self.has_witness();
         let successor = self.successor_below(present);
         let around = (self.disks.reports.keys()).filter_map(|id| self.ticks_around(*id));
         let difference = match around.min() {
             // While writes have one copy, the witness refuses its vote to a member that is not current.
             _ if successor.is_none() && self.witnesses.has_one_copy => 0,
+            _ if successor.is_none() && serves => 0,
             best => present.saturating_sub(best.unwrap_or(usize::MAX)),
         };
         let before = self.disks.gain;

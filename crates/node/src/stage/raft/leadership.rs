@@ -144,6 +144,8 @@ impl<R> RaftStage<R> {
             last_index: status.last_index,
             last_term: self.raw.entry_term(status.last_index).unwrap_or_default(),
             committed: status.hard_state.commit,
+            stored: self.stored_index(),
+            disk: self.disk_state(status.hard_state.commit),
         };
     }
 

@@ -17,6 +17,7 @@ mod succession;
 mod trial;
 mod unconfirmed;
 mod unsent;
+mod unstored;
 mod witness;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -52,6 +53,7 @@ use succession::Succession;
 pub use unconfirmed::Proposal;
 use unconfirmed::Unconfirmed;
 use unsent::Unsent;
+use unstored::Unstored;
 use witness::Witnesses;
 
 /// A job that the log stage has completed. Jobs complete in order.
@@ -82,7 +84,7 @@ pub struct PersistJob {
     pub must_sync: bool,
 }
 
-/// Committed and locally durable entries for the apply stage.
+/// Committed entries for the apply stage. The log stage has them in its queue, and may not have written them.
 #[derive(Debug, Clone, Default)]
 pub struct ApplyJob {
     /// The entries, in log order.
@@ -167,16 +169,6 @@ pub enum Input<R> {
     AdvanceTicks(usize),
 }
 
-/// Why a linearizable read failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReadFailure {
-    /// Another leader was elected during the read.
-    LeaderChanged,
-    /// No quorum confirmed the leader within the request timeout. The waiting reads have been answered with that
-    /// error.
-    TimedOut,
-}
-
 /// The effects of one step. Send first, then persist, then apply; the order of the rest does not matter.
 #[derive(Debug)]
 pub struct Effects<R> {
@@ -188,8 +180,8 @@ pub struct Effects<R> {
     pub apply: Vec<ApplyJob>,
     /// Reads to answer once this index is applied.
     pub reads_ready: Vec<(LogIndex, Vec<R>)>,
-    /// Reads to refuse.
-    pub reads_failed: Vec<(ReadFailure, Vec<R>)>,
+    /// The rounds of reads for which no quorum has confirmed the leader within the request timeout.
+    pub reads_failed: Vec<Vec<R>>,
     /// IDs of the proposals that raft dropped.
     pub dropped: Vec<u64>,
     /// Proposals that have not left this member, and those of an earlier term whose entries are all applied.
@@ -262,7 +254,7 @@ pub struct Params {
     /// Entries before the durable index that are kept in memory for slow followers.
     pub catchup_entries: u64,
     /// Bytes of durable entries kept in memory for slow followers. A follower that needs older entries gets a
-    /// snapshot.
+    /// snapshot. As many bytes may wait for the disk.
     pub log_bytes_max: u64,
     /// Limits of the log that is kept for a member that receives the database.
     pub catch_up: CatchUpLimits,
@@ -305,6 +297,7 @@ pub struct RaftStage<R> {
     addresses: Option<Addresses>,
     priorities: Priorities,
     disks: Disks,
+    unstored: Unstored,
     witnesses: Witnesses,
     catch_up: CatchUp,
     unsent_reads: Vec<R>,
@@ -329,6 +322,7 @@ impl<R> RaftStage<R> {
             disks: Disks::new(params.election_ticks),
             params,
             last_hard_state: hard_state,
+            unstored: Unstored::default(),
             addresses: None,
             priorities: Priorities::default(),
             witnesses: Witnesses::default(),
@@ -395,6 +389,7 @@ impl<R> RaftStage<R> {
             effects.send.clear();
         }
         self.disks.own.writes.begin(effects.persist.len());
+        (effects.persist.iter()).for_each(|job| self.unstored.begin_write(&job.entries));
         self.refresh_leadership();
         effects
     }
@@ -481,6 +476,7 @@ impl<R> RaftStage<R> {
                     && self.note_report(&message, effects)
                     && self.note_priority(&message)
                     && self.early_votes.admits(&message)
+                    && self.note_append(&message)
                 {
                     match message.msg_type() {
                         MessageType::MsgProp => self.receive_forwarded(message, effects),
@@ -578,6 +574,7 @@ impl<R> RaftStage<R> {
 
     fn persisted(&mut self, done: Persisted, effects: &mut Effects<R>) {
         self.disks.own.writes.end(!done.entries.is_empty());
+        self.unstored.end_write(&done.entries);
         // A stall has ended, and the acknowledgement of this write may complete a transfer before the next tick.
         self.raw
             .set_campaign_allowed(self.restraint == Restraint::None);
@@ -609,6 +606,10 @@ impl<R> RaftStage<R> {
         // The apply stage can install a snapshot before the log stage has reported it. The stored log then has other entries.
         if self.raw.has_unstable_snapshot() && !injected_bug!("old-log-survives-snapshot") {
             rare_branch!("a commit of the database is reported before a received snapshot");
+            return;
+        }
+        // It has other entries too while the reports of the last writes are on their way.
+        if index > self.raw.stored_index() {
             return;
         }
         // The database can be ahead of this index in the middle of a batch. A campaign reads the entries after it.
@@ -644,6 +645,7 @@ impl<R> RaftStage<R> {
         self.tick_priority(effects);
         self.tick_witness();
         self.tick_leadership();
+        self.tick_unstored(effects);
         self.tick_proposals(effects);
         self.tick_reads(effects);
         let raw = &self.raw;
@@ -660,7 +662,7 @@ impl<R> RaftStage<R> {
             let leader = soft.leader;
             if leader != MemberId::NONE && leader != self.last_leader {
                 effects.leader_changed = true;
-                self.fail_reads(effects);
+                self.repeat_reads();
             }
             if leader != MemberId::NONE {
                 self.last_leader = leader;
@@ -676,6 +678,7 @@ impl<R> RaftStage<R> {
             if !self.add_report(&mut message) {
                 continue;
             }
+            self.limit_receipt(&mut message);
             self.early_votes.mark(&mut message);
             self.state_priority(&mut message);
             self.address_witness(&mut message);
@@ -695,10 +698,7 @@ impl<R> RaftStage<R> {
                 }
                 LOCAL_APPLY_THREAD => {
                     let last = message.entries.last().map_or(LogIndex::ZERO, |it| it.index);
-                    invariants::applied_is_logged(
-                        last,
-                        ferrite_raft::Storage::last_index(self.raw.storage()),
-                    );
+                    invariants::applied_is_logged(last, self.raw.submitted_index());
                     effects.apply.push(ApplyJob {
                         entries: message.entries,
                         responses: message.responses,
@@ -791,6 +791,7 @@ mod tests {
             disable_proposal_forwarding: false,
             forward_in_term: true,
             skip_repeated_acks: true,
+            runs_ahead_of_storage: true,
             requester_confirms_reads: true,
             counts_late_votes: true,
             disable_conf_change_validation: false,
@@ -826,13 +827,13 @@ mod tests {
             let effects = stage.step([tick()]);
             retried += effects.reads_retried.len();
             slow += effects.slow_reads;
-            for (why, readers) in effects.reads_failed {
-                failed.push((ticks, why, readers));
+            for readers in effects.reads_failed {
+                failed.push((ticks, readers));
             }
         }
         // Retries after five and ten ticks.
         assert_eq!(retried, 2);
-        assert_eq!(failed, [(12, ReadFailure::TimedOut, vec![7])]);
+        assert_eq!(failed, [(12, vec![7])]);
         assert_eq!(slow, 1);
     }
 

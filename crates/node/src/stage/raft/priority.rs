@@ -273,7 +273,7 @@ impl<R> RaftStage<R> {
             && self.witnesses.own_removal.is_none()
             && (self.priorities.own.steady_ticks >= election_ticks || self.is_within_rate(id));
         match wants_to_lead {
-            true => self.tick_trial(status.applied, effects),
+            true => self.tick_trial(status.applied.min(self.stored_index()), effects),
             false => self.priorities.end_trial(),
         }
     }

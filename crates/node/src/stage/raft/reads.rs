@@ -4,7 +4,7 @@ use bytes::Bytes;
 use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::LogIndex;
 
-use super::{Effects, RaftStage, ReadFailure};
+use super::{Effects, RaftStage};
 
 /// Most read-index rounds in flight. Reads that arrive meanwhile share the next round.
 const READ_ROUNDS_MAX: usize = 2;
@@ -32,7 +32,7 @@ impl<R> RaftStage<R> {
 
     /// Each request has a new context, also a repeated one. A leader of etcd up to 3.6 matches acknowledgements by their
     /// context: an old one would confirm the repetition, and every read that the leader has queued before it.
-    fn request_read_index(&mut self) -> u64 {
+    pub(super) fn request_read_index(&mut self) -> u64 {
         self.read_context = self.read_context.wrapping_add(1);
         self.raw.read_index(context_bytes(self.read_context));
         self.read_context
@@ -65,16 +65,10 @@ impl<R> RaftStage<R> {
         }
     }
 
-    pub(super) fn fail_reads(&mut self, effects: &mut Effects<R>) {
-        let waiters: Vec<R> = self
-            .rounds
-            .drain(..)
-            .flat_map(|round| round.waiters)
-            .collect();
-        if !waiters.is_empty() {
-            effects
-                .reads_failed
-                .push((ReadFailure::LeaderChanged, waiters));
+    /// Asks a new leader for the reads that wait.
+    pub(super) fn repeat_reads(&mut self) {
+        if !self.rounds.is_empty() {
+            self.request_read_index();
         }
     }
 
@@ -92,9 +86,7 @@ impl<R> RaftStage<R> {
         {
             let waiters = self.rounds.pop_front().map(|round| round.waiters);
             effects.slow_reads += 1;
-            effects
-                .reads_failed
-                .push((ReadFailure::TimedOut, waiters.unwrap_or_default()));
+            effects.reads_failed.push(waiters.unwrap_or_default());
         }
         let is_due = |round: &&ReadRound<R>| round.ticks_waited.is_multiple_of(retry);
         if let Some(round) = self.rounds.iter().find(is_due) {

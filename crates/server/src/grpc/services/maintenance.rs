@@ -6,6 +6,7 @@ use ferrite_apply::Response as Applied;
 use ferrite_datadir::version::major_minor;
 use ferrite_mvcc::RequestError;
 use ferrite_node::config::ETCD_VERSION;
+use ferrite_node::state::status::DiskState;
 use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::alarm_request::AlarmAction;
 use ferrite_proto::etcdserverpb::downgrade_request::DowngradeAction;
@@ -93,6 +94,10 @@ impl Maintenance for MaintenanceService {
         let mut problems = Vec::new();
         if node.status().leader() == MemberId::NONE {
             problems.push("etcdserver: no leader".to_owned());
+        }
+        // The applied index of such a member does not lag, so tools would take it for a sound voter.
+        if node.status().core().leadership.disk == DiskState::Bypassed {
+            problems.push("etcdserver: the disk does not answer".to_owned());
         }
         for alarm in node.published().alarms(AlarmType::None) {
             problems.push(format!(

@@ -44,6 +44,7 @@ pub use self::call_budget::{CallBudget, WholeValues};
 use crate::grpc::credentials::Authenticator;
 use crate::grpc::limits::Limiter;
 use crate::grpc::{headers, status};
+use crate::net::refusal::BEHIND_DISK;
 
 /// This member as every service uses it: the checks of a call, permissions, proposals and response headers.
 #[derive(Clone)]
@@ -174,6 +175,9 @@ impl LocalMember {
         served_by_learner: bool,
         stream: bool,
     ) -> Result<(), Status> {
+        if self.node.status().is_behind() {
+            return Err(Status::unavailable(format!("etcdserver: {BEHIND_DISK}")));
+        }
         if !served_by_learner && self.is_learner() {
             return Err(status::not_for_learner());
         }

@@ -306,7 +306,7 @@ async fn the_status_follows_each_entry_of_a_batch() {
     .await;
 }
 
-async fn next(responses: &mut Streaming<pb::WatchResponse>) -> pb::WatchResponse {
+pub async fn next(responses: &mut Streaming<pb::WatchResponse>) -> pb::WatchResponse {
     let response = timeout(WAIT_TIMEOUT, responses.message()).await;
     let response = response.expect("a response in time").expect("no error");
     response.expect("the stream goes on")

@@ -528,7 +528,7 @@ async fn database_commits_follow_the_batch_flags() {
         if soon {
             wait_until(&key, async || in_database(member, &key)).await;
         } else {
-            // Ten times the default interval.
+            // Ten times etcd's default interval.
             tokio::time::sleep(Duration::from_secs(1)).await;
             assert!(!in_database(member, &key), "{interval} {limit}");
             member.terminate().await;

@@ -3,6 +3,8 @@
 mod discarded_entries;
 mod failover;
 mod forwarding;
+#[cfg(target_os = "linux")]
+mod hanging_disk;
 pub mod lagging_stages;
 mod no_leader;
 mod slow_links;

@@ -1,0 +1,40 @@
+//! Sends the clients of a member away while it is [behind its cluster](ferrite_node::state::status::DiskState::Behind).
+//!
+//! No error of a call makes a gRPC client change its endpoint. Only a connection that ends, and cannot be opened again, does.
+
+use std::time::Duration;
+
+use ferrite_node::Node;
+
+use super::connection::{Established, MaybeTlsStream, Protocol};
+use super::connection_limit::ConnectionLimit;
+use super::listeners::Traffic;
+
+/// Why calls and health checks fail.
+pub const BEHIND_DISK: &str = "this member is behind its cluster, because its disk has stalled";
+/// Time in which a client of HTTP/2 must send a request without having heard from the server.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Ends all connections whenever the member falls behind. Ends with the runtime.
+pub async fn close_when_behind(node: Node, connections: ConnectionLimit) {
+    let mut changes = node.status().watch_behind();
+    while changes.changed().await.is_ok() {
+        if node.status().is_behind() {
+            connections.close_all();
+        }
+    }
+}
+
+/// Whether a new connection may be that of a probe or a scrape, which the member goes on answering.
+///
+/// Over TLS those use HTTP/2 too. They send their request at once, while a gRPC client first waits for the server's settings.
+pub async fn may_be_http(established: &mut Established, traffic: Traffic) -> bool {
+    match (established.protocol, traffic, &mut established.stream) {
+        (Protocol::Http1, ..) | (_, Traffic::Http | Traffic::Metrics, _) => true,
+        (_, Traffic::GrpcAndHttp, MaybeTlsStream::Tls(stream)) => {
+            let sent = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, stream.has_request()).await;
+            sent == Ok(true)
+        }
+        _ => false,
+    }
+}
