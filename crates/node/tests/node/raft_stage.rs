@@ -764,6 +764,7 @@ fn a_follower_whose_write_hangs_falls_silent_only_towards_a_leader_that_reads_no
                     .chain(answers_at(now))
             })
             .flat_map(|inputs| stage.step(inputs).send)
+            .filter(|message| message.msg_type() != MessageType::MsgReadIndex)
             .map(|response| Report::read(&response).write_ticks)
             .collect();
         assert_eq!(stated, Vec::from_iter(0..answers));

@@ -50,6 +50,7 @@ pub const FAULTS: &[Fault] = faults![
     power_failures: any,
     power_failure_everywhere: any,
     power_failure_after_writeback: any,
+    power_failure_after_stall: has_peers,
     full_disk: any,
     failing_disk: any,
     hanging_disk: any,
@@ -213,6 +214,16 @@ fn power_failure_after_writeback(cluster: &mut Cluster) -> Happened {
         machine.write_back();
     }
     power_failure_everywhere(cluster)
+}
+
+/// The victim loses writes that it has answered and told its watchers of.
+fn power_failure_after_stall(cluster: &mut Cluster) -> Happened {
+    cluster.recover()?;
+    let victim = cluster.victim();
+    cluster.machines[victim].set_drive(Condition::Hanging);
+    sleep(cluster.time(ELECTION_MS, 4 * ELECTION_MS));
+    cluster.cut_power(&[victim]);
+    Ok(true)
 }
 
 /// A drive's cache is empty most of the time, so the power failure waits a moment for a flush.
