@@ -106,6 +106,12 @@ impl Gate {
             && sender.token.is_some_and(is_other)
     }
 
+    /// Whether the sender has another token and is refused. Its history is then not judged, because a verdict can end this member,
+    /// and holds for all messages with the sender's ID.
+    pub fn is_stranger(&self, cluster: &Cluster, from: MemberId, sender: Introduction) -> bool {
+        self.has_unconfirmed_token(from, sender) && !cluster.is_removed(from)
+    }
+
     /// Whether a request of the member `from` is served, which names these peer URLs. Only with `--join` are they those at which it runs.
     pub fn admits(
         &self,
@@ -119,7 +125,7 @@ impl Gate {
             _ if self.is_closed => false,
             // The transport tells it of its removal, and drops its messages.
             _ if cluster.is_removed(from) => true,
-            Some(_) if self.has_unconfirmed_token(from, sender) => false,
+            _ if self.is_stranger(cluster, from, sender) => false,
             None if has_flag => false,
             None if self.joins || (self.is_forced && sender.history.parent_mark.is_none()) => {
                 self.vouched.contains(&from)

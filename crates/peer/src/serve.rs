@@ -366,19 +366,15 @@ impl Server {
         }
         let from = parse_hex(headers::text(headers, SERVER_FROM)).unwrap_or_default();
         let introduction = headers::text(headers, headers::INTRODUCTION);
-        if !core.handler.admits(from, introduction) {
-            return Err(refusal(StatusCode::PRECONDITION_FAILED, "history mismatch"));
-        }
-        match core
-            .handler
-            .admits_address(from, introduction, headers::text(headers, PEER_URLS))
-        {
-            true => Ok(()),
-            false => Err(refusal(
-                StatusCode::PRECONDITION_FAILED,
-                "peer URL mismatch",
-            )),
-        }
+        let urls = headers::text(headers, PEER_URLS);
+        // The member learns from both checks, so neither is skipped.
+        let has_history = core.handler.admits(from, introduction);
+        let reason = match core.handler.admits_address(from, introduction, urls) {
+            true if has_history => return Ok(()),
+            true => "history mismatch",
+            false => "peer URL mismatch",
+        };
+        Err(refusal(StatusCode::PRECONDITION_FAILED, reason))
     }
 
     fn remember_sender(&self, headers: &HeaderMap) {

@@ -56,6 +56,9 @@ impl SenderCheck<'_> {
     /// Whether a request is served. Calls `end` with the reason if the request shows that this member's log is lost.
     pub fn admits(&self, from: MemberId, introduction: &str, end: impl FnOnce(String)) -> bool {
         let (to, mut other) = parse_introduction(introduction);
+        if self.keeper.gate().is_stranger(&self.cluster, from, other) {
+            return false;
+        }
         // An outdated address can lead a request for another member here.
         other.knows_receiver &= to.is_some_and(|to| are_related(self.id(), to));
         let explain = match self.history.judge(&self.cluster, from, other) {

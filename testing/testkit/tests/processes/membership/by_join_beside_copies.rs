@@ -543,3 +543,28 @@ async fn a_new_member_with_static_flags_may_have_any_token() {
     );
     put_until_accepted(&cluster.client(1), "key").await;
 }
+
+#[tokio::test]
+async fn a_sole_voter_ignores_a_forced_drill_that_lists_it_among_three_voters() {
+    let _shared = beside_others().await;
+    let cluster = machines(4).build();
+    start(&cluster, &[0], &["--auto-init", "--cluster-size=1"]);
+    put_until_accepted(&cluster.client(0), "production").await;
+    kill(&cluster, &[0]);
+    copy(cluster.member(0).data_dir(), cluster.member(1).data_dir());
+    let token = "--initial-cluster-token=drill";
+    start_at(
+        &cluster,
+        1,
+        cluster.member(0).peer_url(),
+        &[token, "--force-new-cluster"],
+    );
+    start(&cluster, &[2, 3], &[token]);
+    vote(&cluster, &[2, 1, 3]).await;
+    vote(&cluster, &[3, 1, 2]).await;
+    kill(&cluster, &[1]);
+    put_until_accepted(&cluster.client(2), "drill").await;
+    cluster.member(0).start();
+    says(&cluster, 0, "another cluster or history").await;
+    serve(&cluster, &[0], "production", "drill").await;
+}
