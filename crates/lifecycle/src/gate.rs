@@ -106,8 +106,7 @@ impl Gate {
             && sender.token.is_some_and(is_other)
     }
 
-    /// Whether the sender has another token and is refused. Its history is then not judged, because a verdict can end this member,
-    /// and holds for all messages with the sender's ID.
+    /// Whether the sender has another token and is refused. Its history is then not judged, because a verdict can end this member.
     pub fn is_stranger(&self, cluster: &Cluster, from: MemberId, sender: Introduction) -> bool {
         self.has_unconfirmed_token(from, sender) && !cluster.is_removed(from)
     }

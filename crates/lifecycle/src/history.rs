@@ -143,6 +143,9 @@ pub struct Introduction {
     pub knows_receiver: bool,
     /// The sender is a leader.
     pub leads: bool,
+    /// A random number that tells the sender from other processes with its ID. Ferrite 0.3.0 states none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub process: Option<u64>,
     /// The sender has `--join`, so the peer URLs in its request are those at which it runs.
     pub joins: bool,
     /// The digest of the sender's `--initial-cluster-token`, or 0. Ferrite 0.3.0 states none.

@@ -96,6 +96,8 @@ pub trait Handler: Send + Sync + 'static {
     fn refusal(&self) -> Option<&'static str> {
         None
     }
+    /// Reports the introduction with which a request for a stream from this member was answered, or that it had no answer.
+    fn note_answer(&self, _id: MemberId, _introduction: Option<&str>) {}
     /// Whether no message may pass to or from a member whose streams were admitted earlier.
     fn is_foreign(&self, _id: MemberId) -> bool {
         false

@@ -658,9 +658,16 @@ impl Server {
             }
         };
         if response.status() != StatusCode::METHOD_NOT_ALLOWED {
-            let own = &self.transport.shared.core.headers;
-            response.headers_mut().insert(CLUSTER_ID, own.cluster());
-            response.headers_mut().insert(SERVER_VERSION, own.version());
+            let (core, own) = (&self.transport.shared.core, response.headers_mut());
+            own.insert(CLUSTER_ID, core.headers.cluster());
+            own.insert(SERVER_VERSION, core.headers.version());
+            let asked = request.headers();
+            if asked.contains_key(headers::INTRODUCTION)
+                && let Some(from) = parse_hex(headers::text(asked, SERVER_FROM))
+                && let Some(Ok(text)) = core.handler.introduction(from).map(HeaderValue::try_from)
+            {
+                own.insert(headers::INTRODUCTION, text);
+            }
         }
         response
     }

@@ -223,7 +223,12 @@ async fn dial_url(
     kind: StreamKind,
     url: &PeerUrl,
 ) -> Result<(Conn, Incoming), DialError> {
-    let fail = |e: FetchError| DialError::new(&e);
+    let fail = |e: FetchError| {
+        if peer.streams_in.load(Ordering::Acquire) == 0 {
+            peer.core.handler.note_answer(peer.id, None);
+        }
+        DialError::new(&e)
+    };
     let core = &peer.core;
     let config = &core.config;
     let path = format!("{}/{:x}", kind.path(), config.member_id);
@@ -241,6 +246,8 @@ async fn dial_url(
         .await
         .map_err(fail)?;
     let (parts, mut body) = conn.send(request).await.map_err(fail)?.into_parts();
+    let introduction = headers::text(&parts.headers, headers::INTRODUCTION);
+    core.handler.note_answer(peer.id, Some(introduction));
 
     let remote = headers::major_minor(&parts.headers, SERVER_VERSION);
     let local = headers::parse_major_minor(&config.server_version).unwrap_or((3, 7));

@@ -371,7 +371,7 @@ impl Member {
         now: Instant,
     ) -> Result<(), StartError> {
         (self.run, self.id) = (self.run + 1, recovered.member_id);
-        let history = HistoryFilter::new(Arc::clone(&recovered.history));
+        let history = HistoryFilter::new(Arc::clone(&recovered.history), self.run);
         let shadow = shadow_of(&recovered.storage);
         let applied = recovered.applier.progress().index;
         let revision = recovered.applier.store().current_revision();

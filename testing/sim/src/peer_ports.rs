@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_lifecycle::answer::{Answer, Answers, Request};
-use ferrite_lifecycle::history::Verdict;
+use ferrite_lifecycle::history::{Introduction, Verdict};
 use ferrite_lifecycle::join::search::{Found, Search};
 use ferrite_lifecycle::observation::Observation;
 use ferrite_lifecycle::rejoin::{Link, Refusal};
@@ -26,38 +26,37 @@ impl Running {
     pub(crate) fn cluster(&self) -> &Cluster {
         self.stages.apply.applier().cluster()
     }
-
-    /// How this member judges a request of `sender`.
-    pub(crate) fn judge(&self, sender: &Running) -> Verdict {
-        let (own, other) = (
-            self.history.own().identity(),
-            sender.history.own().identity(),
-        );
-        let leads = sender.stages.raft.leadership().is_leader;
-        let introduction = sender
-            .history
-            .introduction(sender.cluster(), leads, own.member_id);
-        match own.cluster_id == other.cluster_id {
-            true => self
-                .history
-                .judge(self.cluster(), other.member_id, introduction),
-            false => Verdict::Refuse,
-        }
-    }
 }
 
 impl Member {
+    /// What this member tells another one, if it runs.
+    fn introduction(&self, to: &Member) -> Option<Introduction> {
+        let own = self.running.as_ref()?;
+        let leads = own.stages.raft.leadership().is_leader;
+        let history = own.history.introduction(own.cluster(), leads, to.id);
+        Some(
+            self.supervisor
+                .gate()
+                .introduce(own.cluster(), to.id, history),
+        )
+    }
+
+    /// How this member judges a request of `sender`.
+    pub(crate) fn judge(&self, sender: &Member) -> Verdict {
+        let cluster_id = |it: &Running| it.history.own().identity().cluster_id;
+        match (&self.running, &sender.running, sender.introduction(self)) {
+            (Some(own), Some(its), Some(stated)) if cluster_id(own) == cluster_id(its) => own
+                .history
+                .judge(&self.supervisor.gate(), own.cluster(), sender.id, stated),
+            _ => Verdict::Refuse,
+        }
+    }
+
     /// Whether the gate of this member admits the requests of another one.
     pub(crate) fn admits(&self, other: &Member) -> bool {
-        let (Some(own), Some(its)) = (&self.running, &other.running) else {
+        let (Some(own), Some(sender)) = (&self.running, other.introduction(self)) else {
             return false;
         };
-        let leads = its.stages.raft.leadership().is_leader;
-        let sender = its.history.introduction(its.cluster(), leads, self.id);
-        let sender = other
-            .supervisor
-            .gate()
-            .introduce(its.cluster(), self.id, sender);
         self.supervisor
             .gate()
             .admits(own.cluster(), other.id, sender, &other.config.peer_urls)
@@ -130,8 +129,7 @@ impl Network for PeerPorts<'_> {
             running.stages.raft.leadership(),
         );
         let is_linked = |(to, other): &(usize, &Member)| {
-            let is_admitted =
-                (other.running.as_ref()).is_some_and(|it| running.judge(it) == Verdict::Admit);
+            let is_admitted = self.members[at].judge(other) == Verdict::Admit;
             *to == at
                 || ((self.reaches)(at, *to)
                     && is_admitted

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ferrite_datadir::history_file::HistoryFile;
+use ferrite_lifecycle::gate::Gate;
 use ferrite_lifecycle::history::{History, Introduction, Verdict, has_published, judge};
 use ferrite_membership::Cluster;
 use ferrite_proto::MemberId;
@@ -12,20 +13,34 @@ use parking_lot::Mutex;
 /// Most senders that are remembered. A request can name any ID.
 const SENDERS_MAX: usize = 128;
 
+/// A member ID with the number of a process that has it. Copies of a member share only the ID.
+type Sender = (MemberId, Option<u64>);
+
+/// What senders have stated before this member had its mark. Their streams may be open even if this member has refused them,
+/// because a member with a mark admits one without.
+#[derive(Default)]
+struct EarlySenders {
+    /// The history of each, and whether it was refused.
+    stated: BTreeMap<Sender, (History, bool)>,
+    refused_marks: BTreeSet<Option<u64>>,
+    /// The process that has answered the last request for a stream from each member.
+    reached: BTreeMap<MemberId, Option<u64>>,
+}
+
 /// Judges the requests of other members, and remembers the results.
 pub struct HistoryFilter {
     own: Arc<HistoryFile>,
-    /// The histories that senders have stated before this member had its mark, and whether it has refused them. Their streams may be
-    /// open in either case, because a member with a mark admits one without.
-    early: Mutex<BTreeMap<MemberId, (History, bool)>>,
+    process: u64,
+    early: Mutex<EarlySenders>,
     refused: Mutex<BTreeSet<MemberId>>,
 }
 
 impl HistoryFilter {
-    /// Creates the filter of the member with this history.
-    pub fn new(own: Arc<HistoryFile>) -> HistoryFilter {
+    /// Creates the filter of the member with this history. `process` is a random number.
+    pub fn new(own: Arc<HistoryFile>, process: u64) -> HistoryFilter {
         HistoryFilter {
             own,
+            process,
             early: Mutex::default(),
             refused: Mutex::default(),
         }
@@ -43,27 +58,46 @@ impl HistoryFilter {
             is_untouched: self.own.is_untouched(),
             knows_receiver: cluster.member(to).is_some_and(has_published),
             leads,
+            process: Some(self.process),
             ..Introduction::default()
         }
     }
 
     /// Judges a request of the member `from`.
-    pub fn judge(&self, cluster: &Cluster, from: MemberId, other: Introduction) -> Verdict {
+    pub fn judge(
+        &self,
+        gate: &Gate,
+        cluster: &Cluster,
+        from: MemberId,
+        other: Introduction,
+    ) -> Verdict {
+        if gate.is_stranger(cluster, from, other) {
+            return Verdict::Refuse;
+        }
         let own = self.introduction(cluster, false, from);
         let mut early = self.early.lock();
         let lacks_mark = own.history.mark.is_none() && other.history.mark.is_some();
         // Between its first election and its mark, this member cannot tell again that such a history is an older one.
-        let was_refused =
-            || (early.values()).any(|(its, refused)| *refused && its.mark == other.history.mark);
+        let was_refused = early.refused_marks.contains(&other.history.mark);
         let verdict = match judge(own, cluster, from, other) {
-            Verdict::Admit if lacks_mark && was_refused() => Verdict::Refuse,
+            Verdict::Admit if lacks_mark && was_refused => Verdict::Refuse,
             verdict => verdict,
         };
         let is_refused = verdict != Verdict::Admit;
-        if lacks_mark && early.len() < SENDERS_MAX {
-            early.insert(from, (other.history, is_refused));
-        } else if !is_refused {
-            early.remove(&from);
+        if lacks_mark || !is_refused {
+            // Of each ID, only the last caller and the process at the listed URL matter.
+            let reached = early.reached.get(&from).copied();
+            early.stated.retain(|(id, process), _| {
+                *id != from || (*process != other.process && Some(*process) == reached)
+            });
+        }
+        if lacks_mark && early.stated.len() < SENDERS_MAX {
+            early
+                .stated
+                .insert((from, other.process), (other.history, is_refused));
+        }
+        if lacks_mark && is_refused && early.refused_marks.len() < SENDERS_MAX {
+            early.refused_marks.insert(other.history.mark);
         }
         if is_refused {
             self.note_refusal(from);
@@ -71,11 +105,23 @@ impl HistoryFilter {
         verdict
     }
 
-    /// Whether a member whose streams may be open has another history.
+    /// Notes the answer of the process at the URL of the member `id`, or that none has answered.
+    pub fn note_answer(&self, id: MemberId, answer: Option<Introduction>) {
+        let reached = &mut self.early.lock().reached;
+        match answer {
+            Some(answer) => reached.insert(id, answer.process),
+            None => reached.remove(&id),
+        };
+    }
+
+    /// Whether a member whose streams may be open has another history. While a process answers at its URL, only that one counts.
     pub fn is_foreign(&self, id: MemberId) -> bool {
-        let stated = self.early.lock().get(&id).copied();
-        let differs = stated
-            .is_some_and(|(its, refused)| refused || its.contradicts(self.own.identity().history));
+        let early = self.early.lock();
+        let counts = |process| early.reached.get(&id).is_none_or(|it| *it == process);
+        let mut senders = early.stated.range((id, None)..=(id, Some(u64::MAX)));
+        let differs = senders.any(|((_, process), (its, refused))| {
+            counts(*process) && (*refused || its.contradicts(self.own.identity().history))
+        });
         if differs {
             self.note_refusal(id);
         }

@@ -90,6 +90,10 @@ impl Handler for PeerHandler {
         self.config.join.is_some()
     }
 
+    fn note_answer(&self, id: MemberId, introduction: Option<&str>) {
+        self.check().note_answer(id, introduction);
+    }
+
     fn is_foreign(&self, id: MemberId) -> bool {
         self.history.is_foreign(id)
     }

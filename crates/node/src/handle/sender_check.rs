@@ -56,12 +56,12 @@ impl SenderCheck<'_> {
     /// Whether a request is served. Calls `end` with the reason if the request shows that this member's log is lost.
     pub fn admits(&self, from: MemberId, introduction: &str, end: impl FnOnce(String)) -> bool {
         let (to, mut other) = parse_introduction(introduction);
-        if self.keeper.gate().is_stranger(&self.cluster, from, other) {
-            return false;
-        }
         // An outdated address can lead a request for another member here.
         other.knows_receiver &= to.is_some_and(|to| are_related(self.id(), to));
-        let explain = match self.history.judge(&self.cluster, from, other) {
+        let explain = match self
+            .history
+            .judge(&self.keeper.gate(), &self.cluster, from, other)
+        {
             Verdict::Admit => return true,
             Verdict::Refuse => return false,
             Verdict::LogIsLost => log_fault::explain_used_id,
@@ -69,6 +69,12 @@ impl SenderCheck<'_> {
         };
         end(explain(self.id(), &self.config.data_dir));
         false
+    }
+
+    /// See [`HistoryFilter::note_answer`].
+    pub fn note_answer(&self, id: MemberId, introduction: Option<&str>) {
+        self.history
+            .note_answer(id, introduction.map(|text| parse_introduction(text).1));
     }
 
     /// Whether the gate admits a sender that names these comma-separated peer URLs.

@@ -63,7 +63,7 @@ impl Node {
         let nonce = startup_nonce(unix_ms);
         let ids = recovered.request_ids(unix_ms, nonce);
         let marker = Marker::of_running(&recovered.disk, &config.directory(), &recovered.history);
-        let history = Arc::new(HistoryFilter::new(Arc::clone(&recovered.history)));
+        let history = Arc::new(HistoryFilter::new(Arc::clone(&recovered.history), nonce));
         let disk = recovered.disk.clone();
         let mut stages = assemble(&config, recovered, nonce, nonce >> 1, now)?;
         let gate = keeper.gate();

@@ -88,6 +88,10 @@ impl Handler for Shared {
         (self.disk_watch.lock().state == DiskState::Hung).then_some(STALLED_DISK)
     }
 
+    fn note_answer(&self, id: MemberId, introduction: Option<&str>) {
+        self.check().note_answer(id, introduction);
+    }
+
     fn is_foreign(&self, id: MemberId) -> bool {
         self.history.is_foreign(id)
     }

@@ -88,7 +88,7 @@ impl WitnessNode {
             disk_watch: Mutex::new(DiskWatch::new(&config)),
             config,
             supervisor: supervisor.clone(),
-            history: HistoryFilter::new(history),
+            history: HistoryFilter::new(history, getrandom::u64().unwrap_or_default()),
             cluster: Mutex::new(Arc::clone(&cluster)),
             inputs,
         });

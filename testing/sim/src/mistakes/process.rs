@@ -186,18 +186,19 @@ impl Site {
 
     /// Makes the checks of the transport for a request. Returns whether they pass.
     fn connect(&mut self, from: usize, to: usize) -> bool {
-        let (Some(sender), Some(receiver), true) =
+        let (Some(_), Some(receiver), true) =
             (self.running(from), self.running(to), self.reaches(from, to))
         else {
             return false;
         };
-        let explain = match receiver.judge(sender) {
+        let (caller, called) = (&self.members[from], &self.members[to]);
+        let (verdict, is_admitted) = (called.judge(caller), called.admits(caller));
+        if !is_admitted {
+            called.supervisor.note_caller(&caller.config.peer_urls[0]);
+        }
+        let explain = match verdict {
+            Verdict::Admit if !is_admitted => return false,
             Verdict::Admit => {
-                let (caller, called) = (&self.members[from], &self.members[to]);
-                if !called.admits(caller) {
-                    called.supervisor.note_caller(&caller.config.peer_urls[0]);
-                    return false;
-                }
                 let is_removed = receiver.cluster().is_removed(caller.id);
                 self.machines[from].is_removed |=
                     is_removed && caller.supervisor.believes_removal(called.id);

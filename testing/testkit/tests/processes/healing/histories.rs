@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite, Ferrite02};
-use ferrite_testkit::{Cluster, Member, WAIT_TIMEOUT, pb};
+use ferrite_testkit::{Builder, Cluster, Member, WAIT_TIMEOUT, pb};
 
 use super::mistakes::{add_voter, mount, unmount};
 use super::rejoin::{filled_cluster, id_of, votes_again, wipe};
@@ -112,6 +112,39 @@ async fn all_members_are_restored_one_by_one_with_the_old_token() {
             assert_eq!(get(&cluster.client(index), "later").await, None);
         }
     }
+}
+
+#[tokio::test]
+async fn copies_that_advertise_the_urls_of_restored_members_do_not_keep_those_apart() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().members(3).start().await;
+    fill(&cluster.client(0)).await;
+    cluster.wait_healthy().await;
+    let snapshot = snapshot_of(&cluster).await;
+    cluster.members().iter().for_each(Member::kill9);
+    let copy = |builder: Builder, it: &Member| {
+        let url = ["--initial-advertise-peer-urls", it.peer_url()];
+        builder
+            .data_from(it.index(), it.data_dir())
+            .extra_args_at(it.index(), &url)
+    };
+    let copies = cluster
+        .members()
+        .iter()
+        .fold(Cluster::builder().members(3), copy)
+        .build();
+    copies.members().iter().for_each(Member::start);
+    for _ in 0..4 {
+        for member in cluster.members() {
+            wipe(member);
+            restore(member, &snapshot, &[]);
+        }
+        cluster.start_all().await;
+        for index in 0..3 {
+            serves_all(&cluster, index).await;
+        }
+    }
+    cluster.member(0).await_log(ANOTHER_HISTORY).await;
 }
 
 async fn empty_members_wait_beside_one_restored(kind: ServerKind) {
