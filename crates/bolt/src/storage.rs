@@ -4,7 +4,7 @@ use crate::error::Error;
 use rustix::io::Errno;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -104,6 +104,7 @@ impl DiskFile {
                 .and_then(|d| d.sync_all())
                 .map_err(|e| Error::io(format!("sync folder {}", folder.display()), e))?;
         }
+        ferrite_os::skip_access_times(&file);
         Ok(DiskFile { file })
     }
 }
@@ -128,7 +129,7 @@ fn is_still_at(file: &File, path: &Path) -> io::Result<bool> {
 
 impl PageFile for DiskFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        self.file.read_exact_at(buf, offset)
+        ferrite_os::reads::read_exact_at(&self.file, buf, offset)
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {

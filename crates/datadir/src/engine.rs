@@ -92,7 +92,8 @@ impl DatabaseView {
 
     fn read_error(&self, error: BoltError) -> ReadError {
         let text = error.to_string();
-        if !error.is_damage() {
+        let is_miss = matches!(&error, BoltError::Io { source, .. } if source.kind() == std::io::ErrorKind::WouldBlock);
+        if !error.is_damage() && !is_miss {
             self.io_error.get_or_init(|| error);
         }
         ReadError(text)
@@ -105,6 +106,10 @@ impl FileView for DatabaseView {
             Some(found) => found.get(key).map_err(|error| self.read_error(error)),
             None => Ok(None),
         }
+    }
+
+    fn is_cached(&self, read: &mut dyn FnMut()) -> bool {
+        ferrite_os::reads::from_cache(read).is_some()
     }
 
     fn scan(

@@ -53,7 +53,11 @@ impl SpillFile for Unlinked {
     fn read(&self, offset: u64, pair: &mut [u8]) -> io::Result<()> {
         let mut filled = 0;
         while filled < pair.len() {
-            match (self.file).read_at(offset + filled as u64, &mut pair[filled..])? {
+            let read = || {
+                self.file
+                    .read_at(offset + filled as u64, &mut pair[filled..])
+            };
+            match ferrite_os::reads::from_device(read)? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
                 read => filled += read,
             }

@@ -1,11 +1,13 @@
 //! The values of a watcher's events, which are read while the events are sent, so that a slow client does not keep them in memory.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use ferrite_proto::mvccpb::KeyValue;
 
 use crate::error::Error;
 use crate::need::Need;
-use crate::pairs::{Entry, read_stored};
+use crate::pairs::{Entry, Page};
 use crate::pin::Pin;
 use crate::store::Store;
 use crate::write::{Event, EventKind};
@@ -13,7 +15,7 @@ use crate::write::{Event, EventKind};
 /// Looks up the pair that each event has written. A compaction does not change the results while this value exists.
 pub struct EventValues<'a> {
     store: &'a Store,
-    pin: Pin,
+    pin: Arc<Pin>,
 }
 
 impl Store {
@@ -25,7 +27,7 @@ impl Store {
         let need = Need::of_pairs(events.iter().map(|event| &event.kv));
         let values = EventValues {
             store: self,
-            pin: self.pins.pin(&self.state.read(), need)?,
+            pin: self.pins.pin(&self.state.read(), need)?.into(),
         };
         let mut copies = Vec::with_capacity(events.len());
         for Event { kind, kv, .. } in events {
@@ -42,7 +44,7 @@ impl Store {
 }
 
 impl EventValues<'_> {
-    /// The length of what [`EventValues::read`] returns; `None` if the event is complete without it.
+    /// The length of what [`EventValues::page`] selects; `None` if the event is complete without it.
     ///
     /// # Errors
     /// [`Error::Compacted`] if the member has ended this reader.
@@ -50,12 +52,12 @@ impl EventValues<'_> {
         Ok(self.find(event)?.map(|(_, version)| version.stored_bytes()))
     }
 
-    /// Reads the pair of an event, as an encoded `KeyValue`.
+    /// Selects the pair of an event.
     ///
     /// # Errors
-    /// As for [`EventValues::length`], or the file is damaged.
-    pub fn read(&self, event: &Event) -> Result<Option<Bytes>, Error> {
-        Ok(read_stored(self.store, &self.pin, self.find(event)?.as_slice())?.pop())
+    /// As for [`EventValues::length`].
+    pub fn page(&self, event: &Event) -> Result<Page, Error> {
+        Ok(Page::of(&self.pin, Vec::from_iter(self.find(event)?)))
     }
 
     /// A put that its own transaction has replaced is not found.

@@ -28,6 +28,12 @@ pub trait FileView: Send + Sync + 'static {
     /// The file is unreadable or damaged.
     fn get(&self, bucket: Bucket, key: &[u8]) -> Result<Option<Bytes>, ReadError>;
 
+    /// Runs `read`, whose reads of this file fail instead of waiting for the device. Returns whether none has failed for that reason.
+    fn is_cached(&self, read: &mut dyn FnMut()) -> bool {
+        read();
+        true
+    }
+
     /// Visits the keys from `from` (inclusive) to `to` (exclusive, optional) in key order until `visit` breaks.
     ///
     /// # Errors

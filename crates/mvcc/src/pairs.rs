@@ -95,10 +95,37 @@ pub struct Pairs {
 }
 
 /// The next pairs of a response. They can be read repeatedly, so a sender need not hold them while it waits.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone)]
 pub struct Page {
+    pin: Arc<Pin>,
     entries: Vec<Entry>,
     encoded: Vec<Bytes>,
+}
+
+impl Page {
+    pub(crate) fn of(pin: &Arc<Pin>, entries: Vec<Entry>) -> Page {
+        Page {
+            pin: Arc::clone(pin),
+            entries,
+            encoded: Vec::new(),
+        }
+    }
+
+    /// The size of the pairs that [`Page::read`] takes from the store.
+    pub fn stored_bytes(&self) -> usize {
+        self.entries.iter().map(|it| it.1.stored_bytes()).sum()
+    }
+
+    /// Reads the pairs, each as an encoded `KeyValue`.
+    ///
+    /// # Errors
+    /// As for [`Pairs::next_page`].
+    pub fn read(&self, store: &Store) -> Result<Vec<Bytes>, Error> {
+        match self.entries.is_empty() {
+            true => Ok(self.encoded.clone()),
+            false => read_stored(store, &self.pin, &self.entries),
+        }
+    }
 }
 
 /// The size of a message of this length as a field of another one: a tag of one byte, the length, and the message.
@@ -180,31 +207,20 @@ impl Pairs {
             Source::Encoded(pairs) => {
                 self.count -= keys_max;
                 let encoded = pairs.drain(..keys_max).collect();
-                return Ok(Page { entries, encoded });
+                return Ok(Page {
+                    encoded,
+                    ..Page::of(&self.pin, entries)
+                });
             }
             Source::Unsorted(_) => unreachable!("the pairs were sorted above"),
         }
         self.count -= entries.len();
-        Ok(Page {
-            entries,
-            ..Page::default()
-        })
-    }
-
-    /// Reads the pairs of a page, each as an encoded `KeyValue`.
-    ///
-    /// # Errors
-    /// As for [`Pairs::next_page`].
-    pub fn read(&self, store: &Store, page: &Page) -> Result<Vec<Bytes>, Error> {
-        let Page { entries, encoded } = page;
-        match self.keys_only {
-            _ if entries.is_empty() => Ok(encoded.clone()),
-            true => Ok(entries
-                .iter()
-                .map(|entry| without_value(entry).encode_to_vec().into())
-                .collect()),
-            false => read_stored(store, &self.pin, entries),
+        let mut page = Page::of(&self.pin, entries);
+        if keys_only {
+            let encode = |entry| without_value(&entry).encode_to_vec().into();
+            page.encoded = page.entries.drain(..).map(encode).collect();
         }
+        Ok(page)
     }
 
     /// Reads and decodes the next pairs; `None` after the last.
@@ -216,7 +232,7 @@ impl Pairs {
             return Ok(None);
         }
         let page = self.next_page(store, PAGE_BYTES)?;
-        let page = self.read(store, &page)?.into_iter().map(KeyValue::decode);
+        let page = page.read(store)?.into_iter().map(KeyValue::decode);
         let page = page.collect::<Result<_, _>>();
         page.map(Some)
             .map_err(|error| Error::Damaged(error.to_string()))
@@ -230,11 +246,7 @@ pub(crate) fn read_one(store: &Store, pin: &Pin, entry: &Entry) -> Result<KeyVal
 }
 
 /// Reads pairs as they are stored, and checks that they are those of the index.
-pub(crate) fn read_stored(
-    store: &Store,
-    pin: &Pin,
-    entries: &[Entry],
-) -> Result<Vec<Bytes>, Error> {
+fn read_stored(store: &Store, pin: &Pin, entries: &[Entry]) -> Result<Vec<Bytes>, Error> {
     let mut buffered = Vec::with_capacity(entries.len());
     let mut copies = Vec::new();
     let file = {

@@ -1,11 +1,12 @@
 //! The previous values of a watcher's events, which are measured first and read while the events are sent.
 
-use bytes::Bytes;
+use std::sync::Arc;
+
 use ferrite_proto::mvccpb::KeyValue;
 
 use crate::error::Error;
 use crate::need::Need;
-use crate::pairs::{Entry, read_stored};
+use crate::pairs::{Entry, Page};
 use crate::pin::Pin;
 use crate::store::Store;
 use crate::write::Event;
@@ -13,7 +14,7 @@ use crate::write::Event;
 /// Looks up the pair that each event has replaced. A compaction does not change the results while this value exists.
 pub struct PreviousValues<'a> {
     store: &'a Store,
-    pin: Pin,
+    pin: Arc<Pin>,
     /// The oldest revision that can be read. An event of this revision or an older one has no previous value.
     oldest: i64,
 }
@@ -49,31 +50,28 @@ impl Store {
         };
         Ok(PreviousValues {
             store: self,
-            pin: self.pins.pin(&state, need)?,
+            pin: self.pins.pin(&state, need)?.into(),
             oldest,
         })
     }
 }
 
 impl PreviousValues<'_> {
-    /// The length of what [`PreviousValues::read`] returns.
+    /// The length of what [`PreviousValues::page`] selects.
     ///
     /// # Errors
-    /// As for [`PreviousValues::read`].
+    /// As for [`PreviousValues::page`].
     pub fn length(&self, event: &Event) -> Result<Option<usize>, Error> {
         Ok(self.find(event)?.map(|(_, version)| version.stored_bytes()))
     }
 
-    /// Reads the previous pair of an event, as an encoded `KeyValue`.
+    /// Selects the previous pair of an event.
     ///
     /// # Errors
-    /// [`Error::Compacted`] if the member has ended this reader, or the file is damaged.
-    pub fn read(&self, event: &Event) -> Result<Option<Bytes>, Error> {
-        let Some(entry) = self.find(event)? else {
-            return Ok(None);
-        };
+    /// [`Error::Compacted`] if the member has ended this reader.
+    pub fn page(&self, event: &Event) -> Result<Page, Error> {
         self.store.counters.ranges.inc();
-        Ok(read_stored(self.store, &self.pin, &[entry])?.pop())
+        Ok(Page::of(&self.pin, Vec::from_iter(self.find(event)?)))
     }
 
     fn find(&self, event: &Event) -> Result<Option<Entry>, Error> {

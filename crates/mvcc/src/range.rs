@@ -39,7 +39,8 @@ pub struct RangeOptions {
     /// Stop after the pair with which the total size of keys and values reaches this number of bytes; 0 means no
     /// limit. Requires `skip_total`.
     pub bytes_max: usize,
-    /// Read nothing, and set [`RangeResult::is_long`], unless the range has few pairs that take at most this many bytes.
+    /// Read nothing, and set [`RangeResult::is_long`], unless the range has few pairs that take at most this many bytes, and that
+    /// need no access to the device.
     pub short_bytes_max: Option<usize>,
 }
 
@@ -191,6 +192,10 @@ impl Store {
             let needs_total = resume.is_some() && !options.skip_total;
             (at, needs_total.then(|| state.index.count(span, at)))
         };
+        if options.short_bytes_max.is_some() && !slice.read_cached() {
+            result.is_long = true;
+            return Ok(result);
+        }
         loop {
             slice.read_file(self, at, &options, &mut room, &mut result.kvs)?;
             if room == 0 {
@@ -288,6 +293,22 @@ impl RangePage {
             let keys = self.found.iter().map(|(_, v)| v.revision().encode());
             self.file = Some(store.backend.buffered(Bucket::Key, keys, &mut self.values));
         }
+    }
+
+    /// Reads the remaining values from the caches of the file. Returns false if one needs the device. An unreadable one stays missing.
+    fn read_cached(&mut self) -> bool {
+        let Some(file) = self.file.as_ref().filter(|_| self.values.contains(&None)) else {
+            return true;
+        };
+        file.is_cached(&mut || {
+            let pairs = self.found.iter().zip(&mut self.values);
+            for ((_, version), value) in pairs.filter(|(_, value)| value.is_none()) {
+                match file.get(Bucket::Key, &version.revision().encode()) {
+                    Ok(found) => *value = found,
+                    Err(_) => break,
+                }
+            }
+        })
     }
 
     /// Reads the remaining values from the file and returns the key-value pairs until `room` is used up. The others

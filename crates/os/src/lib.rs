@@ -7,6 +7,7 @@
 mod linux;
 #[cfg(target_os = "macos")]
 mod macos;
+pub mod reads;
 pub mod stdio;
 
 #[cfg(target_os = "linux")]

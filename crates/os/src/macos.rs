@@ -8,6 +8,14 @@ use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// Returns false, because macOS has no read that is limited to its cache.
+pub(crate) fn read_if_cached(_file: &File, _buffer: &mut [u8], _offset: u64) -> bool {
+    false
+}
+
+/// Does nothing, because macOS has no such flag for a file.
+pub fn skip_access_times(_file: &File) {}
+
 /// Takes the write lock on a whole file without waiting, with flock(2) as etcd does. Closing the file releases the lock.
 ///
 /// # Errors

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
@@ -27,6 +27,19 @@ const HANG_POLL: Duration = Duration::from_millis(10);
 struct Faults {
     reads: ReadFaults,
     rename: Option<RenameFault>,
+    /// The file whose reads and syncs hang, and those calls.
+    hanging: (Option<PathBuf>, Vec<u64>),
+}
+
+impl Faults {
+    /// Keeps a call if its file hangs.
+    fn holds(&mut self, call: &libc::seccomp_notif) -> bool {
+        let (file, calls) = &mut self.hanging;
+        let opened = || std::fs::read_link(format!("/proc/{}/fd/{}", call.pid, call.data.args[0]));
+        let hangs = file.is_some() && opened().ok() == *file;
+        calls.extend(hangs.then_some(call.id));
+        hangs
+    }
 }
 
 /// Starts processes whose syncs take longer by a chosen time. Syncs of several threads wait side by side.
@@ -106,6 +119,24 @@ impl SlowDisk {
         Ok(())
     }
 
+    /// Makes the reads and syncs of one file hang, until the next call.
+    ///
+    /// # Errors
+    /// As for [`SlowDisk::fail_reads`].
+    pub fn hang_file(&self, file: Option<&Path>) -> io::Result<()> {
+        let faults = self.faults.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+        lock(faults).hanging.0 = file.map(Path::canonicalize).transpose()?;
+        Ok(())
+    }
+
+    /// Number of calls that wait because of [`SlowDisk::hang_file`].
+    #[must_use]
+    pub fn hanging_calls(&self) -> usize {
+        self.faults
+            .as_ref()
+            .map_or(0, |it| lock(it).hanging.1.len())
+    }
+
     /// Number of reads that have failed.
     #[must_use]
     pub fn failed_reads(&self) -> u64 {
@@ -141,6 +172,11 @@ fn install_filter(reports_reads: bool) -> io::Result<OwnedFd> {
     let mut program = [
         // The number of the system call is at offset 0.
         instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
+        instruction(
+            compare,
+            libc::SYS_preadv2 as u32,
+            if reports_reads { 6 } else { 0 },
+        ),
         instruction(compare, RENAME.0 as u32, if reports_reads { 4 } else { 0 }),
         instruction(
             compare,
@@ -151,6 +187,12 @@ fn install_filter(reports_reads: bool) -> io::Result<OwnedFd> {
         instruction(compare, libc::SYS_fdatasync as u32, 1),
         instruction(libc::BPF_RET, libc::SECCOMP_RET_ALLOW, 0),
         instruction(libc::BPF_RET, libc::SECCOMP_RET_USER_NOTIF, 0),
+        // Nothing seems to be in the cache of the system, so each read becomes a `pread`.
+        instruction(
+            libc::BPF_RET,
+            libc::SECCOMP_RET_ERRNO | libc::EAGAIN as u32,
+            0,
+        ),
     ];
     let filter = libc::sock_fprog {
         len: program.len() as u16,
@@ -176,11 +218,15 @@ fn answer_calls(notifications: &OwnedFd, sync_us: &AtomicU64, faults: &Mutex<Fau
     let mut waiting: VecDeque<(Instant, u64)> = VecDeque::new();
     let mut hanging = Vec::new();
     loop {
-        let next_check = hanging.first().map(|_| Instant::now() + HANG_POLL);
-        let events = poll(
-            notifications,
-            next_check.or(waiting.front().map(|(due, _)| *due)),
-        );
+        let is_polled = !hanging.is_empty() || !lock(faults).hanging.1.is_empty();
+        let next_check = is_polled.then(|| Instant::now() + HANG_POLL);
+        let next_due = waiting.front().map(|(due, _)| *due);
+        let events = poll(notifications, next_check.into_iter().chain(next_due).min());
+        if let (None, calls) = &mut lock(faults).hanging {
+            calls
+                .drain(..)
+                .for_each(|id| resume(notifications, id, None));
+        }
         let sync_us = sync_us.load(Ordering::Relaxed);
         if sync_us != u64::MAX {
             hanging
@@ -189,6 +235,7 @@ fn answer_calls(notifications: &OwnedFd, sync_us: &AtomicU64, faults: &Mutex<Fau
         }
         if events & libc::POLLIN != 0 {
             match receive(notifications) {
+                Some(call) if lock(faults).holds(&call) => {}
                 Some(call) if libc::c_long::from(call.data.nr) == libc::SYS_pread64 => {
                     let error = lock(faults).reads.fails(&call).then_some(libc::EIO);
                     resume(notifications, call.id, error);

@@ -10,3 +10,5 @@ pub mod queue;
 
 #[path = "../../../crates/node/src/channel/shared_stage.rs"]
 pub mod shared_stage;
+
+pub use ferrite_node::channel::device_reads;

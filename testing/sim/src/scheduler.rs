@@ -361,6 +361,13 @@ impl World {
         }
         // A thread that is held misses its ticks.
         if !self.aim.is_held(member_index, life, Stage::Raft) {
+            let running = self.members[member_index].running.as_ref();
+            if let Some(it) = running.filter(|it| {
+                !matches!(it.commit, crate::member::Unfinished::Idle) || !it.commit_in.is_empty()
+            }) {
+                let applied = it.stages.apply.applier().progress().index;
+                self.push_raft(member_index, Input::DatabaseBusy(applied));
+            }
             self.push_raft(member_index, Input::Tick);
         }
         let length = self.rng.range(TICK_US * 97 / 100, TICK_US * 103 / 100);

@@ -23,6 +23,7 @@ use super::range::retry_if_compacted;
 use super::selection::Selection;
 use super::{RequestError, header};
 use crate::error::Error;
+use crate::key_range::KeyRange;
 use crate::range::{RangeOptions, RangeResult, ReadPoint};
 use crate::store::{LeaseAttachments, Store};
 use crate::write::{Changes, WriteTxn};
@@ -39,7 +40,7 @@ pub fn apply_put(
 ) -> Result<(PutResponse, Changes), RequestError> {
     check_lease(put, leases)?;
     let mut txn = store.write();
-    let previous = previous_of(&txn, put, Some(deferred))?;
+    let previous = previous_of(&txn, put)?;
     if needs_key(put) && previous.is_none() {
         return Err(RequestError::KeyNotFound);
     }
@@ -116,11 +117,7 @@ fn range_txn_once(
     let read = &mut |key: &[u8], end: &[u8], options: RangeOptions| {
         store.counters.ranges.inc();
         reads.set(reads.get() + 1);
-        store.range_at(
-            crate::key_range::KeyRange::new(key, end),
-            options,
-            Some(current),
-        )
+        store.range_at(KeyRange::new(key, end), options, Some(current))
     };
     let plan = plan(request, at, read)?;
     let mut responses = Vec::with_capacity(plan.ops.len());
@@ -355,7 +352,7 @@ fn execute_plan(
                 },
             })),
             PlannedOp::Put(put) => {
-                let previous = previous_of(txn, put, deferred.as_deref_mut())?;
+                let previous = previous_of(txn, put)?;
                 let response = execute_put(txn, put, previous, leases, deferred.as_deref_mut())?;
                 Some(Response::ResponsePut(response))
             }
@@ -413,24 +410,17 @@ fn check_lease(put: &PutRequest, leases: &dyn LeaseAttachments) -> Result<(), Re
     Ok(())
 }
 
-/// Reads the previous pair of a put, if the put or its response needs it.
-fn previous_of(
-    txn: &WriteTxn<'_>,
-    put: &PutRequest,
-    deferred: Option<&mut Deferred>,
-) -> Result<Option<KeyValue>, RequestError> {
+/// Reads the previous pair of a put, without its value and lease unless the put keeps one of them. The metrics count this read for
+/// `prev_kv` too, as etcd's do on every member.
+fn previous_of(txn: &WriteTxn<'_>, put: &PutRequest) -> Result<Option<KeyValue>, RequestError> {
     if !needs_key(put) && !put.prev_kv {
         return Ok(None);
     }
-    let read = txn.range(&put.key, &[], RangeOptions::default());
-    let read = read
-        .map(|mut found| found.kvs.pop())
-        .map_err(RequestError::from);
-    match deferred {
-        _ if needs_key(put) => read,
-        Some(deferred) => deferred.despite_damage(read),
-        None => Ok(None),
-    }
+    let options = RangeOptions {
+        keys_only: !needs_key(put),
+        ..RangeOptions::default()
+    };
+    Ok(txn.range(&put.key, &[], options)?.kvs.pop())
 }
 
 /// Executes a put. With `ignore_*`, the key existed before the transaction. The transaction itself may have deleted
@@ -452,11 +442,19 @@ fn execute_put(
         None if put.ignore_lease => 0,
         _ => put.lease,
     };
-    let wanted = previous.filter(|_| put.prev_kv);
-    let prev_kv = match deferred {
-        Some(deferred) => deferred.previous(txn.read_point(), wanted)?,
-        None => None,
-    };
+    let mut prev_kv = None;
+    match deferred {
+        Some(deferred) if put.prev_kv && previous.is_some() => {
+            let at = txn.read_point();
+            let read = deferred.range(at, &range_of(&put.key, &Bytes::new()), |options| {
+                at.store
+                    .range_at(KeyRange::Key(&put.key), options, Some(at.current))
+            });
+            prev_kv = deferred.despite_damage(read)?.kvs.pop();
+        }
+        Some(deferred) => deferred.skip(),
+        None => {}
+    }
     let revision = txn.put(&put.key, &value, lease, leases);
     Ok(PutResponse {
         header: header(revision),

@@ -1,9 +1,8 @@
-//! The pairs that a response lacks because they are too many to hold in memory.
+//! The pairs that a response lacks because they are too many to hold in memory, or because they must be read from the device.
 
 use std::collections::VecDeque;
 
 use ferrite_proto::etcdserverpb::{RangeRequest, RangeResponse};
-use ferrite_proto::mvccpb::KeyValue;
 
 use super::RequestError;
 use super::range::execute_if_short;
@@ -116,31 +115,6 @@ impl Deferred {
     /// Passes a position that has no pairs.
     pub(super) fn skip(&mut self) {
         self.position += 1;
-    }
-
-    /// Returns the previous pair of the put at the next position, or defers it. The pair is visible at `at`.
-    pub(super) fn previous(
-        &mut self,
-        at: ReadPoint<'_>,
-        pair: Option<KeyValue>,
-    ) -> Result<Option<KeyValue>, RequestError> {
-        let position = self.position;
-        self.skip();
-        let Some(pair) = pair else {
-            return Ok(None);
-        };
-        if let Some(rest) = (self.inline_bytes).checked_sub(pair.key.len() + pair.value.len()) {
-            self.inline_bytes = rest;
-            return Ok(Some(pair));
-        }
-        let request = RangeRequest {
-            // A slice of the stored pair would keep its value in memory.
-            key: pair.key.to_vec().into(),
-            ..RangeRequest::default()
-        };
-        let (_, pairs) = Selection::begin_at(at, &request)?.run(at.store)?;
-        self.pairs.push_back((position, pairs));
-        Ok(None)
     }
 
     /// Executes the range at the next position. `read` reads at `at`.

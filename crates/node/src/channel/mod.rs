@@ -1,5 +1,6 @@
 //! The hand-over of work and replies between threads.
 
+pub mod device_reads;
 pub(crate) mod failpoint;
 pub mod mailbox;
 pub mod queue;

@@ -2,12 +2,12 @@
 //!
 //! The apply thread publishes the changes of each entry. It never waits for a stream, and its cost depends only on
 //! the watchers that match. A stream sends its queued events. For watchers that are behind, it reads history in
-//! batches on its own serving thread.
+//! batches on its own serving thread, unless that needs the device.
 
 use std::collections::BTreeMap;
 
 use ferrite_injected_bugs::injected_bug;
-use ferrite_mvcc::{Changes, Error as StoreError, Event, Store};
+use ferrite_mvcc::{Changes, Error as StoreError, Event, History, Store};
 use ferrite_proto::Revision;
 use ferrite_proto::mvccpb::KeyValue;
 use ferrite_watch::{
@@ -15,6 +15,7 @@ use ferrite_watch::{
     WatcherRequest, Work,
 };
 
+use crate::channel::device_reads;
 use crate::channel::mailbox::{ReplyBatch, Signal};
 use crate::channel::sync::{Arc, Mutex};
 
@@ -36,6 +37,8 @@ pub trait StreamBudget {
     fn allowance(&self, origin: Origin) -> Allowance;
     /// Waits until the stream may take events. It holds none meanwhile.
     fn wait_for_room(&self, origin: Origin) -> impl Future<Output = ()> + Send;
+    /// Counts the memory of a read from the device, until the result is dropped.
+    fn reserve(&self, _bytes: usize) -> impl Send {}
     /// Waits until the stream may take a revision of any size.
     fn wait_for_large_room(&self, origin: Origin) -> impl Future<Output = ()> + Send;
 }
@@ -296,10 +299,17 @@ impl WatchStream {
         loop {
             budget.wait_for_room(Origin::Live).await;
             let work = self.take_work(budget.allowance(Origin::Live))?;
-            if matches!(work, Work::CatchUp(_)) {
-                budget.wait_for_room(Origin::History).await;
-            }
-            match self.perform(work, budget)? {
+            let step = match work {
+                Work::CatchUp(plan) => {
+                    budget.wait_for_room(Origin::History).await;
+                    let bytes = budget.allowance(Origin::History).bytes;
+                    let read = self.history_of(&plan, bytes);
+                    let history = device_reads::read(read, || budget.reserve(bytes)).await;
+                    self.catch_up(plan, history, budget.allowance(Origin::History))?
+                }
+                work => self.perform(work)?,
+            };
+            match step {
                 Step::Deliver(deliveries) => return Ok(deliveries),
                 Step::Idle => self.signal.wait().await,
                 Step::Retry => {}
@@ -313,7 +323,7 @@ impl WatchStream {
     /// # Errors
     /// The stream must end.
     pub fn step(&mut self) -> Result<Step, WatchError> {
-        self.perform(self.take_work(Allowance::default())?, &Unlimited)
+        self.perform(self.take_work(Allowance::default())?)
     }
 
     fn take_work(&self, allowance: Allowance) -> Result<Work, WatchError> {
@@ -324,18 +334,36 @@ impl WatchStream {
         }
     }
 
-    fn perform(&self, work: Work, budget: &impl StreamBudget) -> Result<Step, WatchError> {
+    fn perform(&self, work: Work) -> Result<Step, WatchError> {
         match work {
             Work::Deliver(deliveries) => Ok(Step::Deliver(deliveries)),
             Work::Idle => Ok(Step::Idle),
             Work::TooLarge => Ok(Step::TooLarge(Origin::Live)),
-            Work::CatchUp(plan) => self.catch_up(plan, budget.allowance(Origin::History)),
+            Work::CatchUp(plan) => {
+                let allowance = Allowance::default();
+                let history = self.history_of(&plan, allowance.bytes)();
+                self.catch_up(plan, history, allowance)
+            }
         }
     }
 
-    fn catch_up(&self, plan: CatchUp, allowance: Allowance) -> Result<Step, WatchError> {
+    fn history_of(
+        &self,
+        plan: &CatchUp,
+        bytes: usize,
+    ) -> impl Fn() -> Result<History, StoreError> + use<> {
+        let (store, from) = (Arc::clone(&self.hub.0.store), plan.from());
+        move || store.history(from, SLICE_EVENTS_MAX, bytes)
+    }
+
+    fn catch_up(
+        &self,
+        plan: CatchUp,
+        history: Result<History, StoreError>,
+        allowance: Allowance,
+    ) -> Result<Step, WatchError> {
         let store = &self.hub.0.store;
-        let deliveries = match store.history(plan.from(), SLICE_EVENTS_MAX, allowance.bytes) {
+        let deliveries = match history {
             Ok(history) => {
                 let page = plan.into_page(history.events, history.next, store.current_revision());
                 if !page.is_within(allowance) {

@@ -67,6 +67,9 @@ impl Worker for RaftThread {
         // Missed ticks count as one.
         if now >= self.next_tick {
             self.next_tick = (self.next_tick + self.tick).max(now + self.tick / 2);
+            if self.links.commit.load(now).is_working || ferrite_os::reads::is_device_read() {
+                inputs.push_back(Input::DatabaseBusy(self.links.published.position().index));
+            }
             inputs.push_back(Input::Tick);
         }
         if inputs.is_empty() {
@@ -155,7 +158,11 @@ impl RaftThread {
     /// Logs the beginning of a stall.
     fn note_stall(&mut self, now: Instant) {
         let stalled = self.stage.is_disk_stalled();
-        if stalled && !self.stalled_before {
+        if stalled && !self.stalled_before && self.stage.is_database_stalled() {
+            tracing::warn!(
+                "the disk of the database does not answer; this member takes no entries until it can apply them"
+            );
+        } else if stalled && !self.stalled_before {
             tracing::warn!(
                 age = ?self.links.sync_timer.age(now),
                 "the disk of the write-ahead log does not answer; this member leaves the leadership to members with faster disks"

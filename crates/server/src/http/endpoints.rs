@@ -374,7 +374,7 @@ async fn read_one(node: &Node, serializable: bool) -> Result<(), String> {
         ..RangeRequest::default()
     };
     let started = Instant::now();
-    let found = kv::range(node.store(), &request);
+    let found = kv::range_if_short(node.store(), &request, kv::INLINE_BYTES);
     node.metrics()
         .observe_range(found.is_ok(), started.elapsed());
     found.map_err(|error| error.to_string())?;

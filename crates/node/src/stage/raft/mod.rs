@@ -163,6 +163,8 @@ pub enum Input<R> {
     },
     /// What the member must not do in elections from here on.
     Restraint(Restraint),
+    /// Precedes a tick while the database is written or read, with the index that the apply stage has reached.
+    DatabaseBusy(LogIndex),
     /// One tick has passed.
     Tick,
     /// Advance the election clock by this many ticks. Used at start.
@@ -550,6 +552,7 @@ impl<R> RaftStage<R> {
                 self.raw.report_snapshot(id, status);
                 self.catch_up.end_transfer(id);
             }
+            Input::DatabaseBusy(applied) => self.unstored.busy_at = Some(applied),
             Input::Tick => self.tick(effects),
             Input::AdvanceTicks(ticks) => {
                 for _ in 0..ticks {
@@ -642,6 +645,7 @@ impl<R> RaftStage<R> {
     }
 
     fn tick(&mut self, effects: &mut Effects<R>) {
+        self.tick_database();
         self.tick_priority(effects);
         self.tick_witness();
         self.tick_leadership();

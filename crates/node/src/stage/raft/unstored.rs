@@ -2,11 +2,15 @@
 //!
 //! A committed entry is on a quorum of disks, so a member applies it without waiting for its own. The entries that wait for the disk
 //! stay in memory. When they fill their share, the member sends no receipts, and while its disk is stalled it takes no appends.
+//!
+//! The apply stage can wait for the disk of the database, while the log is sound. The member then acts as if its log were stalled and that
+//! share were full. So it hands over and sends its clients away by the same rules, and only if the others go on without it.
 
 use ferrite_proto::LogIndex;
 use ferrite_proto::raftpb::{Entry, Message, MessageType};
 
 use super::{Effects, PersistJob, RaftStage};
+use crate::pacing::constants::DATABASE_STALL_TIMEOUTS;
 use crate::state::status::DiskState;
 
 /// What waits for the disk of this member.
@@ -19,6 +23,11 @@ pub(super) struct Unstored {
     /// A committed index that this member has neither applied nor stored, and for how many ticks.
     lag: Option<(LogIndex, usize)>,
     is_behind: bool,
+    /// The applied index that was reported for the next tick, if the database is busy.
+    pub(super) busy_at: Option<LogIndex>,
+    /// The index at which the apply stage has waited for the database, and for how many ticks.
+    database_wait: Option<(LogIndex, usize)>,
+    is_database_stalled: bool,
 }
 
 /// The core keeps a second copy of each entry, which shares its data. A job has room for four responses.
@@ -44,7 +53,32 @@ impl<R> RaftStage<R> {
     }
 
     pub(super) fn has_room_ahead(&self) -> bool {
-        self.unstored.bytes < self.params.log_bytes_max
+        self.unstored.bytes < self.params.log_bytes_max && !self.is_database_stalled()
+    }
+
+    /// Whether the member takes no entries, because it cannot apply them.
+    pub fn is_database_stalled(&self) -> bool {
+        self.unstored.is_database_stalled
+    }
+
+    pub(super) fn tick_database(&mut self) {
+        let (state, committed) = (&mut self.unstored, self.leadership.committed);
+        let applied = state.busy_at.take().filter(|it| *it < committed);
+        let ticks = match state.database_wait {
+            Some((index, ticks)) if Some(index) == applied => ticks + 1,
+            _ => 0,
+        };
+        state.database_wait = applied.map(|index| (index, ticks));
+        let fills_share = || {
+            let newest = self.raw.storage().log().iter().rev();
+            let waiting = newest.take_while(|it| Some(it.index) > applied);
+            waiting.map(|it| it.data.len() as u64).sum::<u64>() >= self.params.log_bytes_max
+        };
+        let timeouts = ticks / self.params.election_ticks;
+        state.is_database_stalled =
+            timeouts >= DATABASE_STALL_TIMEOUTS || (timeouts > 0 && fills_share());
+        let held_ticks = if state.is_database_stalled { ticks } else { 0 };
+        self.disks.own.writes.set_held_ticks(held_ticks);
     }
 
     /// The index up to which the disk has the log.

@@ -91,6 +91,11 @@ impl CallBudget {
         self.memory().map(|memory| memory.keep(bytes))
     }
 
+    /// Like [`CallBudget::keep`], while the member computes or reads the response.
+    pub fn keep_for_work(&self, bytes: usize) -> Option<Reservation> {
+        self.memory().map(|memory| memory.keep_for_work(bytes))
+    }
+
     /// Counts memory that belongs to the request, until the result is dropped.
     ///
     /// # Errors

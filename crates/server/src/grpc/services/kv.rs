@@ -25,6 +25,7 @@ use super::access::ReadPermission;
 use super::leader::LeaderLost;
 use super::partial_response::{PartialResponse, Segmented};
 use super::range_stream::RangeChunks;
+use super::response_stream::ResponseStream;
 use super::{
     CallBudget, LocalMember, is_compressed, reads, requires_leader, traced, unexpected_response,
 };
@@ -128,7 +129,7 @@ impl KvService {
     async fn open_range_stream(
         &self,
         request: Request<RangeRequest>,
-    ) -> Result<RangeChunks, Status> {
+    ) -> Result<ResponseStream<RangeStreamResponse>, Status> {
         let (caller, asked) = (Caller::of(&request), request.get_ref());
         record_access(caller.record(), Access::Range, &asked.key, &asked.range_end);
         self.member.require_capability()?;
@@ -142,7 +143,7 @@ impl KvService {
         kv::check_range_stream(&request).map_err(|error| status::request(&error))?;
         let permission = self.begin_range(&caller, &request).await?;
         caller.record().enter(Stage::Respond);
-        Ok(RangeChunks::new(
+        Ok(RangeChunks::stream(
             self.member.clone(),
             request,
             permission,

@@ -3,8 +3,9 @@
 //! Each message takes two passes. The first adds up the lengths of its events; the index knows those of the previous values. The
 //! second reads the previous values and encodes the events, one piece at a time while the client receives them.
 
-use bytes::Bytes;
-use ferrite_mvcc::{Error, Event, EventValues, PreviousValues, field_bytes};
+use std::sync::Arc;
+
+use ferrite_mvcc::{Error, Event, EventValues, Page, PreviousValues, Store, field_bytes};
 use ferrite_node::failpoint_in_call;
 use ferrite_node::pacing::constants::WATCH_TURN_BYTES;
 use ferrite_node::state::watch_hub::WatchError;
@@ -15,8 +16,7 @@ use prost::Message as _;
 use tonic::Status;
 
 use super::CallBudget;
-use super::partial_response::put_field_head;
-use super::pieces::Pieces;
+use super::pieces::{Pieces, put_field_head};
 use super::response_stream::ResponseSender;
 use crate::grpc::own_body::{Outgoing, compress};
 use crate::grpc::request_body::{PREFIX_BYTES, put_prefix};
@@ -36,6 +36,8 @@ const PREV_KV_FIELD: u32 = 3;
 
 /// How the events of one delivery are sent.
 pub struct LargeEvents<'a> {
+    /// The store of the values.
+    pub store: &'a Arc<Store>,
     /// The response without its events.
     pub head: WatchResponse,
     /// Set if the events lack their values.
@@ -159,16 +161,31 @@ impl LargeEvents<'_> {
         let lengths = self.lengths(event)?;
         put_field_head(&mut pieces.piece, EVENTS_FIELD, lengths.event);
         kind_of(event).encode_raw(&mut pieces.piece);
-        match self.values.zip(lengths.stored) {
-            Some((values, length)) => {
-                put_stored(pieces, KV_FIELD, length, || values.read(event)).await?
+        match lengths.stored.and(self.values) {
+            Some(values) => {
+                self.put_stored(pieces, KV_FIELD, values.page(event))
+                    .await?
             }
             None => put_pair(pieces, event.kv.clone()).await,
         }
-        if let Some((values, length)) = self.previous.as_ref().zip(lengths.previous) {
-            put_stored(pieces, PREV_KV_FIELD, length, || values.read(event)).await?;
+        if let Some(values) = lengths.previous.and(self.previous.as_ref()) {
+            self.put_stored(pieces, PREV_KV_FIELD, values.page(event))
+                .await?;
         }
         Ok(lengths.event)
+    }
+
+    async fn put_stored<T>(
+        &self,
+        pieces: &mut Pieces<'_, T>,
+        field: u32,
+        page: Result<Page, Error>,
+    ) -> Result<(), Status> {
+        let page = page.map_err(unreadable)?;
+        pieces
+            .put_page(self.store, field, page)
+            .await
+            .map_err(unreadable)
     }
 }
 
@@ -203,22 +220,9 @@ async fn put_pair<T>(pieces: &mut Pieces<'_, T>, mut pair: mvccpb::KeyValue) {
     tail.encode_raw(&mut pieces.piece);
 }
 
-async fn put_stored<T>(
-    pieces: &mut Pieces<'_, T>,
-    field: u32,
-    length: usize,
-    read: impl Fn() -> Result<Option<Bytes>, Error>,
-) -> Result<(), Status> {
-    put_field_head(&mut pieces.piece, field, length);
-    let append = |out: &mut Vec<u8>| {
-        out.extend_from_slice(&read().map_err(unreadable)?.unwrap_or_default());
-        Ok(())
-    };
-    pieces.put_read(append).await
-}
-
 #[cfg(test)]
 mod tests {
+    use ferrite_mvcc::{Backend, MemFile, NoLeases, RestoreOptions};
     use futures_util::{FutureExt as _, StreamExt as _};
 
     use super::super::response_stream::ResponseStream;
@@ -234,7 +238,10 @@ mod tests {
                     ..Default::default()
                 },
             );
+            let backend = Backend::new(Arc::new(MemFile::default()));
+            let store = Store::restore(backend, &mut NoLeases, RestoreOptions::default());
             let large = LargeEvents {
+                store: &Arc::new(store.expect("an empty store")),
                 head: WatchResponse::default(),
                 values: None,
                 previous: None,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use ferrite_mvcc::{Pairs, RequestError, Store};
 use ferrite_node::Error;
+use ferrite_node::channel::device_reads;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
@@ -20,7 +21,7 @@ static LONG_READS: Semaphore = Semaphore::const_new(4);
 /// Returns the status for the client.
 pub async fn sort(
     store: &Arc<Store>,
-    mut pairs: Pairs,
+    pairs: Pairs,
     budget: &CallBudget,
 ) -> Result<(Pairs, Option<Reservation>), Status> {
     let Some(bytes) = pairs.sort_memory() else {
@@ -30,28 +31,36 @@ pub async fn sort(
         budget.wait_for_room_to_read(bytes).await;
     }
     // The thread holds the reservation, because it continues if the client cancels the call.
-    let sorting = budget.memory().map(|memory| memory.keep_for_work(bytes));
+    let sorting = Arc::new(budget.keep_for_work(bytes));
     let sort = move |store: &Store| {
-        pairs.sort(store)?;
-        Ok((pairs, sorting))
+        let mut sorted = pairs.clone();
+        sorted.sort(store)?;
+        Ok((sorted, Arc::clone(&sorting)))
     };
     let (pairs, _sorting) = on_own_thread(store, sort).await?;
     let list = budget.keep(pairs.memory());
     Ok((pairs, list))
 }
 
-/// Runs a read on another thread, once it is its turn.
+/// Runs a read on another thread, once it is its turn. One that needs the device gives its turn up, and begins again.
 ///
 /// # Errors
 /// Returns the status for the client.
 pub async fn on_own_thread<T: Send + 'static>(
     store: &Arc<Store>,
-    read: impl FnOnce(&Store) -> Result<T, RequestError> + Send + 'static,
+    read: impl Fn(&Store) -> Result<T, RequestError> + Send + 'static,
 ) -> Result<T, Status> {
     let permit = LONG_READS.acquire().await.ok();
     let store = Arc::clone(store);
+    let read = move || read(&store);
     // The thread holds the permit, because it continues if the client cancels the call.
-    let reading = tokio::task::spawn_blocking(move || (read(&store), permit));
-    let (found, _permit) = reading.await.map_err(|_| status::status(&Error::Stopped))?;
+    let reading =
+        tokio::task::spawn_blocking(move || (device_reads::from_cache(&read), read, permit));
+    let (cached, read, permit) = reading.await.map_err(|_| status::status(&Error::Stopped))?;
+    drop(permit);
+    let found = match cached {
+        Some(found) => found,
+        None => device_reads::from_device(read).await,
+    };
     found.map_err(|error| status::request(&error))
 }

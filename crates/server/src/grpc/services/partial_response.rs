@@ -13,11 +13,10 @@ use ferrite_proto::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeRespons
 use http_body::Frame;
 use http_body_util::StreamBody;
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::body::Body;
 use tonic::{Response, Status};
 
-use super::pieces::Pieces;
+use super::pieces::{Pieces, put_field_head};
 use super::response_stream::ResponseStream;
 use super::{CallBudget, long_reads};
 use crate::grpc::own_body::{OwnBody, trailers};
@@ -46,12 +45,6 @@ fn length_of(segments: &[Segment]) -> usize {
         Segment::Pairs(_, pairs) => pairs.bytes(),
     });
     lengths.sum()
-}
-
-/// Encodes what precedes a nested message of this length in the field with this number.
-pub(super) fn put_field_head(out: &mut Vec<u8>, number: u32, length: usize) {
-    encode_key(number, WireType::LengthDelimited, out);
-    encode_varint(length as u64, out);
 }
 
 /// Wraps a message into the field with this number.
@@ -273,11 +266,10 @@ async fn send<T>(
             let page = pairs
                 .next_page(store, budget.piece_bytes())
                 .map_err(unreadable)?;
-            let read = |out: &mut Vec<u8>| {
-                put_pairs(out, number, &pairs.read(store, &page).map_err(unreadable)?);
-                Ok(())
-            };
-            pieces.put_read(read).await?;
+            pieces
+                .put_page(store, number, page)
+                .await
+                .map_err(unreadable)?;
         }
     }
     pieces.flush().await;
@@ -286,24 +278,6 @@ async fn send<T>(
 
 fn unreadable(error: ferrite_mvcc::Error) -> Status {
     status::request(&error.into())
-}
-
-fn put_pairs(out: &mut Vec<u8>, number: u32, pairs: &[Bytes]) {
-    /// Most bytes for a field's number and length.
-    const HEAD_MAX: usize = 6;
-    /// Room for the fields after the pairs, so that they do not double the buffer.
-    const TAIL_MAX: usize = 16;
-    out.reserve(
-        pairs
-            .iter()
-            .map(|pair| HEAD_MAX + pair.len())
-            .sum::<usize>()
-            + TAIL_MAX,
-    );
-    for pair in pairs {
-        put_field_head(out, number, pair.len());
-        out.extend_from_slice(pair);
-    }
 }
 
 #[cfg(test)]

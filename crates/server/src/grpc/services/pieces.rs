@@ -1,6 +1,11 @@
 //! Sends an encoded message in pieces, and holds no more of it than the call's budget allows.
 
-use tonic::Status;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ferrite_mvcc::{Error, Page, Store};
+use ferrite_node::channel::device_reads;
+use prost::encoding::{WireType, encode_key, encode_varint};
 
 use super::CallBudget;
 use super::response_stream::ResponseSender;
@@ -63,19 +68,28 @@ impl<'a, T> Pieces<'a, T> {
         }
     }
 
-    /// Appends what `read` appends to a buffer, which must be the same each time. Without room for a large value, the value is read again
+    /// Appends the pairs of a page as the field with this number. Without room for a large value, the value is read again
     /// for each piece, so that the call need not wait for slow clients.
     ///
     /// # Errors
-    /// The error of `read`.
-    pub async fn put_read(
+    /// A pair is unreadable.
+    pub async fn put_page(
         &mut self,
-        read: impl Fn(&mut Vec<u8>) -> Result<(), Status>,
-    ) -> Result<(), Status> {
+        store: &Arc<Store>,
+        number: u32,
+        page: Page,
+    ) -> Result<(), Error> {
+        let source = Arc::new((Arc::clone(store), page));
         let (mut sent, mut has_room) = (0, self.sender.is_none());
         loop {
             let start = self.piece.len();
-            read(&mut self.piece)?;
+            let (shared, budget) = (Arc::clone(&source), self.budget);
+            let reserve = || match has_room || budget.has_spare_room() {
+                true => budget.keep_for_work(source.1.stored_bytes()),
+                false => budget.keep_for_work(SMALL_BYTES),
+            };
+            let pairs = device_reads::read(move || shared.1.read(&shared.0), reserve).await?;
+            put_pairs(&mut self.piece, number, pairs);
             let length = self.piece.len() - start;
             let taken = match length - sent {
                 rest if rest <= LARGE_BYTES || has_room || self.budget.has_spare_room() => rest,
@@ -96,5 +110,29 @@ impl<'a, T> Pieces<'a, T> {
                 has_room = true;
             }
         }
+    }
+}
+
+/// Encodes what precedes a nested message of this length in the field with this number.
+pub(super) fn put_field_head(out: &mut Vec<u8>, number: u32, length: usize) {
+    encode_key(number, WireType::LengthDelimited, out);
+    encode_varint(length as u64, out);
+}
+
+fn put_pairs(out: &mut Vec<u8>, number: u32, pairs: Vec<Bytes>) {
+    /// Most bytes for a field's number and length.
+    const HEAD_MAX: usize = 6;
+    /// Room for the fields after the pairs, so that they do not double the buffer.
+    const TAIL_MAX: usize = 16;
+    out.reserve(
+        pairs
+            .iter()
+            .map(|pair| HEAD_MAX + pair.len())
+            .sum::<usize>()
+            + TAIL_MAX,
+    );
+    for pair in pairs {
+        put_field_head(out, number, pair.len());
+        out.extend_from_slice(&pair);
     }
 }

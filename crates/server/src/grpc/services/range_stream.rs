@@ -5,18 +5,18 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context as TaskContext, Poll, ready};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use ferrite_failpoints::failpoint;
 use ferrite_mvcc::{RequestError, kv};
+use ferrite_node::channel::device_reads;
 use ferrite_proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use prost::Message as _;
-use tokio_stream::Stream;
-use tonic::Status;
 
 use super::access::ReadPermission;
+use super::response_stream::{ResponseSender, ResponseStream};
 use super::{CallBudget, LocalMember};
 use crate::grpc::status;
 use crate::net::memory::{LARGE_BYTES, SMALL_BYTES};
@@ -30,18 +30,10 @@ const SIZE_SPREAD: usize = 2;
 /// Completes when this member has been without a leader for too long.
 pub type LeaderLostFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-type Turn = Pin<Box<dyn Future<Output = ()> + Send>>;
-
-fn turn(budget: CallBudget) -> Turn {
-    Box::pin(async move { budget.wait_for_turn().await })
-}
-
-/// The stream of responses to one call.
+/// The state of one call.
 pub struct RangeChunks {
     member: LocalMember,
     request: RangeRequest,
-    /// Confirmed at the end of the stream; `None` afterwards.
-    permission: Option<ReadPermission>,
     /// Total number of keys to return.
     wanted: i64,
     returned: i64,
@@ -51,40 +43,69 @@ pub struct RangeChunks {
     target: usize,
     done: bool,
     budget: CallBudget,
-    /// Completes when the next message may be read.
-    turn: Turn,
-    leader_lost: Option<LeaderLostFuture>,
 }
 
 impl RangeChunks {
     /// Creates the responses to a validated request. `leader_lost` is set for a client that requires a leader.
-    pub fn new(
+    pub fn stream(
         member: LocalMember,
         request: RangeRequest,
         permission: ReadPermission,
         leader_lost: Option<LeaderLostFuture>,
         budget: CallBudget,
-    ) -> Self {
+    ) -> ResponseStream<RangeStreamResponse> {
         let wanted = match request.limit {
             limit if limit > 0 => limit,
             _ => i64::MAX,
         };
         let target = member.node.config().max_request_bytes;
-        RangeChunks {
+        let mut chunks = RangeChunks {
             request: RangeRequest {
                 limit: FIRST_LIMIT.min(wanted),
                 ..request
             },
             member,
-            permission: Some(permission),
             wanted,
             returned: 0,
             revision: None,
             target,
             done: false,
-            turn: turn(budget.clone()),
             budget,
-            leader_lost,
+        };
+        ResponseStream::new(|mut responses| async move {
+            let sent = tokio::select! {
+                biased;
+                Some(()) = futures_util::future::OptionFuture::from(leader_lost) => return Err(status::no_leader()),
+                sent = chunks.send(&mut responses) => sent,
+            };
+            permission.still_holds(&chunks.member)?;
+            sent.map_err(|error| status::request(&error))
+        })
+    }
+
+    async fn send(
+        &mut self,
+        responses: &mut ResponseSender<RangeStreamResponse>,
+    ) -> Result<(), RequestError> {
+        self.budget.wait_for_turn().await;
+        loop {
+            let started = Instant::now();
+            let piece = match self.request.count_only {
+                true => self.count().map(Some),
+                false => self.piece().await,
+            };
+            let Some(piece) = piece.transpose() else {
+                self.budget.wait_for_large_room().await;
+                continue;
+            };
+            let metrics = self.member.node.metrics();
+            metrics.observe_range(piece.is_ok(), started.elapsed());
+            let range_response = Some(piece?);
+            responses.send(RangeStreamResponse { range_response }).await;
+            if self.done {
+                return Ok(());
+            }
+            self.budget.wait_for_turn().await;
         }
     }
 
@@ -99,7 +120,7 @@ impl RangeChunks {
     }
 
     /// Reads the next message. Returns `None` if it has a large value, for which the call has no room.
-    fn piece(&mut self) -> Result<Option<RangeResponse>, RequestError> {
+    async fn piece(&mut self) -> Result<Option<RangeResponse>, RequestError> {
         failpoint("beforeRangeStreamChunk");
         let store = self.member.node.store();
         let has_room = self.budget.has_large_room();
@@ -107,7 +128,9 @@ impl RangeChunks {
             true => self.target.saturating_mul(SIZE_SPREAD),
             false => SMALL_BYTES,
         };
-        let found = kv::range_chunk(store, &self.request, bytes_max)?;
+        let (shared, request) = (Arc::clone(store), self.request.clone());
+        let read = move || kv::range_chunk(&shared, &request, bytes_max);
+        let found = device_reads::read(read, || self.budget.keep_for_work(bytes_max)).await?;
         let size = found.encoded_len();
         if size > LARGE_BYTES && !has_room {
             return Ok(None);
@@ -167,58 +190,6 @@ fn next_limit(last: i64, size: usize, target: usize) -> i64 {
         last
     };
     next.max(1)
-}
-
-impl Stream for RangeChunks {
-    type Item = Result<RangeStreamResponse, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Option<Self::Item>> {
-        if self.done {
-            let kept = self
-                .permission
-                .take()
-                .map(|permission| permission.still_holds(&self.member));
-            return Poll::Ready(kept.and_then(Result::err).map(Err));
-        }
-        if let Some(lost) = &mut self.leader_lost
-            && lost.as_mut().poll(cx).is_ready()
-        {
-            self.done = true;
-            self.permission = None;
-            return Poll::Ready(Some(Err(status::no_leader())));
-        }
-        ready!(self.turn.as_mut().poll(cx));
-        self.turn = turn(self.budget.clone());
-        let started = Instant::now();
-        let piece = if self.request.count_only {
-            self.count().map(Some)
-        } else {
-            self.piece()
-        };
-        let Some(piece) = piece.transpose() else {
-            let budget = self.budget.clone();
-            self.turn = Box::pin(async move { budget.wait_for_large_room().await });
-            cx.waker().wake_by_ref();
-            return Poll::Pending;
-        };
-        let metrics = self.member.node.metrics();
-        metrics.observe_range(piece.is_ok(), started.elapsed());
-        Poll::Ready(Some(match piece {
-            Ok(piece) => Ok(RangeStreamResponse {
-                range_response: Some(piece),
-            }),
-            Err(error) => {
-                self.done = true;
-                let kept = self
-                    .permission
-                    .take()
-                    .map(|permission| permission.still_holds(&self.member));
-                Err(kept
-                    .and_then(Result::err)
-                    .unwrap_or_else(|| status::request(&error)))
-            }
-        }))
-    }
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
 //! Executes ranges and read-only transactions without blocking the other calls of the thread.
 //!
-//! A short range is read at once. The pairs of a long one are only selected here, and read while the response is sent.
+//! A short range is read at once. The pairs of a long one, and those that need the device, are only selected here, and read while the response is sent.
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use ferrite_mvcc::Store;
 use ferrite_mvcc::kv::{self, Deferred, Selection};
+use ferrite_node::channel::device_reads;
 use ferrite_proto::etcdserverpb::request_op::Request as Operation;
 use ferrite_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use tonic::Status;
@@ -36,7 +37,7 @@ pub async fn range(
     }
     let mut selection = Selection::begin(store, request).map_err(refused)?;
     let (message, pairs) = if selection.needs_list() {
-        on_own_thread(store, |store| selection.run(store)).await?
+        on_own_thread(store, move |store| selection.clone().run(store)).await?
     } else {
         while selection
             .step(store)
@@ -69,12 +70,13 @@ pub async fn txn(
         let message = kv::range_txn(store, request, &mut deferred)?;
         Ok(PartialResponse::new(message, deferred))
     };
-    if may_read_many(request) {
-        let request = request.clone();
-        on_own_thread(store, move |store| execute(store, &request)).await
-    } else {
-        execute(store, request).map_err(|error| status::request(&error))
+    if !may_read_many(request)
+        && let Some(found) = device_reads::from_cache(|| execute(store, request))
+    {
+        return found.map_err(|error| status::request(&error));
     }
+    let request = request.clone();
+    on_own_thread(store, move |store| execute(store, &request)).await
 }
 
 /// The most bytes that a response may hold without waiting for the send budget.

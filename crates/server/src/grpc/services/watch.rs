@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_http2::next_turn;
+use ferrite_node::channel::device_reads;
 use ferrite_node::failpoint_in_call;
 use ferrite_node::state::watch_hub::WatchStream;
 use ferrite_proto::Revision;
@@ -341,8 +342,11 @@ impl WatchService {
                 let values = detached.values_of(&batch);
                 let small = match prev_kv {
                     _ if values.is_some() || batch.bytes(&selection) > piece_bytes => None,
-                    true => (batch.to_proto_with_previous(&selection, &find, piece_bytes))
-                        .map_err(|error| status::watch_ended(&error))?,
+                    true => device_reads::from_cache(|| {
+                        batch.to_proto_with_previous(&selection, &find, piece_bytes)
+                    })
+                    .unwrap_or(Ok(None))
+                    .map_err(|error| status::watch_ended(&error))?,
                     false => Some(batch.to_proto(&selection)),
                 };
                 if let Some(events) = small {
@@ -353,6 +357,7 @@ impl WatchService {
                     let previous = prev_kv.then(|| node.store().previous_values(events.clone()));
                     let limit = node.config().max_request_bytes + FRAGMENT_OVERHEAD;
                     let large = LargeEvents {
+                        store: node.store(),
                         head,
                         values,
                         previous: previous.transpose().map_err(unreadable)?,

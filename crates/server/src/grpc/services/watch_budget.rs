@@ -62,6 +62,10 @@ impl<F: Fn() + Sync> StreamBudget for WatchBudget<'_, F> {
         }
     }
 
+    fn reserve(&self, bytes: usize) -> impl Send {
+        self.budget.keep_for_work(bytes)
+    }
+
     async fn wait_for_large_room(&self, origin: Origin) {
         if let Some(memory) = self.budget.memory() {
             memory.wait_for_large_room(need_of(origin)).await;

@@ -17,7 +17,7 @@ use crate::{beside_others, get, http_get, put};
 const PUTS: usize = 600;
 
 /// The first member leads.
-async fn three_members(builder: Builder) -> Cluster {
+pub(super) async fn three_members(builder: Builder) -> Cluster {
     let builder = builder.sync_time(Duration::ZERO).election_ms(2_000);
     let cluster = builder.start().await;
     cluster.move_leader(0).await;

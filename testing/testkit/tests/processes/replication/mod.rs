@@ -4,6 +4,7 @@ mod discarded_entries;
 mod failover;
 mod forwarding;
 #[cfg(target_os = "linux")]
+mod hanging_database;
 mod hanging_disk;
 pub mod lagging_stages;
 mod no_leader;
