@@ -98,17 +98,23 @@ impl Gate {
 
     /// A copy may still advertise the URLs of the member that it was copied from. So another token counts only once the process
     /// at those URLs has stated it, as in a rolling change of the token.
-    fn has_unconfirmed_token(&self, from: MemberId, sender: Introduction) -> bool {
+    fn has_unconfirmed_token(
+        &self,
+        cluster: &Cluster,
+        from: MemberId,
+        sender: Introduction,
+    ) -> bool {
         let is_other = |token| token != self.token && self.other_tokens.get(&from) != Some(&token);
+        let is_member = self.urls_of(cluster, from).is_some() || self.vouched.contains(&from);
         // Members with static flags may have any token, as in etcd.
         self.joins
-            && (sender.joins || self.joiners.contains(&from))
+            && (sender.joins || self.joiners.contains(&from) || !is_member)
             && sender.token.is_some_and(is_other)
     }
 
     /// Whether the sender has another token and is refused. Its history is then not judged, because a verdict can end this member.
     pub fn is_stranger(&self, cluster: &Cluster, from: MemberId, sender: Introduction) -> bool {
-        self.has_unconfirmed_token(from, sender) && !cluster.is_removed(from)
+        self.has_unconfirmed_token(cluster, from, sender) && !cluster.is_removed(from)
     }
 
     /// Whether a request of the member `from` is served, which names these peer URLs. Only with `--join` are they those at which it runs.

@@ -95,10 +95,10 @@ fn digest(data: &[u8]) -> u64 {
     first.fold(0, |mark, byte| mark << 8 | u64::from(*byte)) | 1
 }
 
-/// The origin of a log that begins with this revision. A snapshot can have users or leases without any key.
-pub fn origin_of(revision: Revision, has_users_or_leases: bool) -> i64 {
+/// The origin of a log that begins with this revision. A restored snapshot may have no key.
+pub fn origin_of(revision: Revision, is_restored: bool) -> i64 {
     match revision.0 {
-        EMPTY_REVISION if has_users_or_leases => 0,
+        EMPTY_REVISION if is_restored => 0,
         revision => revision,
     }
 }
@@ -205,7 +205,9 @@ pub fn judge(
         && own.history.parent_mark.is_none()
         && cluster.members.len() == 1
         && cluster.removed.is_empty()
-        && cluster.member(sender).is_none();
+        && cluster.member(sender).is_none()
+        // A fork of this history was made from a copy of this member.
+        && (other.history.parent_mark.is_none() || other.history.parent_mark != own.history.mark);
     match differs {
         false => Verdict::Admit,
         true if is_newer(own, other) && !own.history.is_restored() => Verdict::LogIsLost,

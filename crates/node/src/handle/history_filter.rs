@@ -107,11 +107,15 @@ impl HistoryFilter {
 
     /// Notes the answer of the process at the URL of the member `id`, or that none has answered.
     pub fn note_answer(&self, id: MemberId, answer: Option<Introduction>) {
-        let reached = &mut self.early.lock().reached;
-        match answer {
-            Some(answer) => reached.insert(id, answer.process),
-            None => reached.remove(&id),
-        };
+        let early = &mut *self.early.lock();
+        if let Some(answer) = answer {
+            early.reached.insert(id, answer.process);
+        } else if let Some(reached) = early.reached.remove(&id) {
+            // The others were copies, and say nothing about the member while it is down.
+            early
+                .stated
+                .retain(|(of, process), _| *of != id || *process == reached);
+        }
     }
 
     /// Whether a member whose streams may be open has another history. While a process answers at its URL, only that one counts.

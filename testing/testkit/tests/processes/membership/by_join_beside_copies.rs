@@ -546,13 +546,21 @@ async fn a_new_member_with_static_flags_may_have_any_token() {
 
 #[tokio::test]
 async fn a_sole_voter_ignores_a_forced_drill_that_lists_it_among_three_voters() {
+    sole_voter_ignores_forced_drill("--initial-cluster-token=drill").await;
+}
+
+#[tokio::test]
+async fn a_sole_voter_ignores_a_forced_drill_with_its_own_token() {
+    sole_voter_ignores_forced_drill("--initial-cluster-token=testkit").await;
+}
+
+async fn sole_voter_ignores_forced_drill(token: &str) {
     let _shared = beside_others().await;
     let cluster = machines(4).build();
     start(&cluster, &[0], &["--auto-init", "--cluster-size=1"]);
     put_until_accepted(&cluster.client(0), "production").await;
     kill(&cluster, &[0]);
     copy(cluster.member(0).data_dir(), cluster.member(1).data_dir());
-    let token = "--initial-cluster-token=drill";
     start_at(
         &cluster,
         1,
