@@ -40,6 +40,9 @@ pub enum Error {
         /// The store's error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
+    /// These endpoints serve different clusters.
+    #[error("{0} and {1} lead to two clusters; nothing is saved until --endpoints names only one")]
+    TwoClusters(String, String),
     /// The address of a backup is invalid.
     #[error("{place}: {reason}")]
     Place {

@@ -140,7 +140,8 @@ async fn catch_up(history: &mut History, client: &Client) -> Result<Chosen, Erro
 }
 
 async fn lease_differences(restored: &Leases, client: &Client) -> Result<Vec<String>, Error> {
-    let live = leases::read(client, restored.ttls.keys().copied(), LEASE_MAX).await;
+    let cluster_id = follow::current(client).await?.cluster_id;
+    let live = leases::read(client, cluster_id, restored.ttls.keys().copied(), LEASE_MAX).await;
     let mut found = Vec::new();
     for (id, ttl) in &restored.ttls {
         let granted = match live.get(id) {

@@ -1,6 +1,7 @@
 //! The file of a database: a small trait that a simulator can implement, and the real file with its lock.
 
 use crate::error::Error;
+use ferrite_os::reads::Reader;
 use rustix::io::Errno;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice};
@@ -40,12 +41,16 @@ const WRITE_BYTES_MAX: usize = 32 << 10;
 #[derive(Debug)]
 pub struct DiskFile {
     file: File,
+    reader: Reader,
 }
 
 impl DiskFile {
     /// Uses an open file without a lock.
     pub(crate) fn unlocked(file: File) -> DiskFile {
-        DiskFile { file }
+        DiskFile {
+            reader: Reader::of(&file),
+            file,
+        }
     }
 
     /// Opens `path` and takes the lock: a shared one for `read_only`, otherwise an exclusive one. Without
@@ -104,8 +109,10 @@ impl DiskFile {
                 .and_then(|d| d.sync_all())
                 .map_err(|e| Error::io(format!("sync folder {}", folder.display()), e))?;
         }
-        ferrite_os::skip_access_times(&file);
-        Ok(DiskFile { file })
+        Ok(DiskFile {
+            reader: Reader::of(&file),
+            file,
+        })
     }
 }
 
@@ -129,7 +136,7 @@ fn is_still_at(file: &File, path: &Path) -> io::Result<bool> {
 
 impl PageFile for DiskFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        ferrite_os::reads::read_exact_at(&self.file, buf, offset)
+        self.reader.read_exact_at(&self.file, buf, offset)
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use ferrite_bolt::Error as BoltError;
 use ferrite_failpoints::failpoint;
+use ferrite_go_text::size;
 use ferrite_injected_bugs::injected_bug;
 use ferrite_mvcc::Batch;
 use ferrite_mvcc::schema::Bucket;
@@ -25,6 +26,9 @@ const KEYS_MAX: usize = 10_000;
 const BYTES_MAX: usize = 4 << 20;
 /// The copy must grow this many times as fast as clients write. Otherwise it might never reach the end of the file.
 const SPEED_FACTOR: usize = 2;
+/// Disk space that the copy leaves to the log and the commits, whose failure ends the member. On a fuller disk it leaves half of what
+/// is free, because a defragmentation may be the only way to free more.
+const RESERVE_BYTES: u64 = 128 << 20;
 /// Keys are copied in order, so the pages are packed.
 const FILL_PERCENT: f64 = 1.0;
 /// Name of the unfinished copy. At start, a member removes files whose names begin with `db.tmp`.
@@ -48,6 +52,9 @@ fn kept(error: impl std::fmt::Display) -> DefragError {
 
 /// A defragmentation in progress.
 pub struct Defrag {
+    disk: Disk,
+    /// The free disk space below which the copy is abandoned.
+    reserve_bytes: u64,
     temporary: PathBuf,
     new: Engine,
     /// Names of the old file's buckets, ascending.
@@ -92,7 +99,10 @@ impl Defrag {
             .begin_read()
             .and_then(|tx| tx.buckets())
             .map_err(kept)?;
+        let available = disk.available_bytes(database).unwrap_or(0);
         Ok(Defrag {
+            disk: disk.clone(),
+            reserve_bytes: RESERVE_BYTES.min(available / 2),
             temporary,
             new,
             buckets,
@@ -127,8 +137,24 @@ impl Defrag {
                 return Err(DefragError::Aborted(error));
             }
         }
+        self.check_space(old)?;
         self.copy_slice(old).map_err(kept)?;
         Ok(self.at == self.buckets.len())
+    }
+
+    /// The size of the packed copy is not known in advance, so the space is checked before each batch.
+    fn check_space(&self, old: &Engine) -> Result<(), DefragError> {
+        let (in_use, copied) = (old.db().in_use_bytes(), self.new.db().size());
+        let batch = in_use.saturating_sub(copied).min(BYTES_MAX as u64);
+        match self.disk.available_bytes(&self.temporary) {
+            Some(available) if available < self.reserve_bytes + batch => Err(kept(format!(
+                "no space left on device for the defragmentation: its copy takes up to {}, {} are free, and {} of that stay for writes",
+                size(in_use),
+                size(available + copied),
+                size(self.reserve_bytes)
+            ))),
+            _ => Ok(()),
+        }
     }
 
     fn copy_slice(&mut self, old: &Engine) -> Result<(), BoltError> {

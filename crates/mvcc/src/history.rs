@@ -63,7 +63,7 @@ impl Store {
         let (mut last, mut bytes) = (0, 0);
         let mut bad = None;
         view.scan(Bucket::Key, &first, Some(&end), &mut |key, value| {
-            let event = match event(key, value) {
+            let event = match stored_event(key, value) {
                 Ok(event) => event,
                 Err(e) => {
                     bad = Some(e);
@@ -89,7 +89,11 @@ impl Store {
     }
 }
 
-fn event(key: &[u8], value: &[u8]) -> Result<Event, Error> {
+/// The event that a record of the key bucket stands for.
+///
+/// # Errors
+/// The record is invalid.
+pub fn stored_event(key: &[u8], value: &[u8]) -> Result<Event, Error> {
     let at = BucketKey::decode(key).map_err(|e| Error::Damaged(e.to_string()))?;
     let kv = decode(at.revision, Bytes::copy_from_slice(value))?;
     Ok(if at.tombstone {

@@ -21,7 +21,7 @@ use crate::version::Version;
 /// Memory of a key with one version, besides the key's bytes. It was measured, and includes the unused parts of the tree's nodes.
 const KEY_MEMORY_BYTES: usize = 120;
 /// Memory of each further version, with its place in the queue of garbage.
-const VERSION_MEMORY_BYTES: usize = 70;
+const VERSION_MEMORY_BYTES: usize = 78;
 
 /// A walk continues strictly after this key.
 pub(crate) type Resume = Option<Arc<[u8]>>;
@@ -105,23 +105,19 @@ impl Index {
 
     /// Adds a version of the key at `place`. Returns the index's copy of the key, and the lease that the key had before.
     pub(crate) fn add(&mut self, place: Place, summary: Summary<'_>) -> (Arc<[u8]>, i64) {
-        let Summary {
-            key,
-            version,
-            lease,
-        } = summary;
+        let Summary { key, version } = summary;
         let (key, before, previous_lease) = match place {
             Ok(position) => {
                 let history = self.tree.get(position);
                 let before = Some(history.newest).filter(|before| !before.tombstone);
-                let found = (history.key.clone(), before, history.lease);
-                self.tree.push(position, version, lease);
+                let found = (history.key.clone(), before, history.newest.lease);
+                self.tree.push(position, version);
                 found
             }
             Err(position) => {
                 let key: Arc<[u8]> = key.into();
                 self.tree
-                    .insert(position, KeyHistory::new(key.clone(), version, lease));
+                    .insert(position, KeyHistory::new(key.clone(), version));
                 (key, None, 0)
             }
         };
@@ -173,8 +169,8 @@ impl Index {
     /// Returns the existing keys that have a lease, each with that lease.
     pub(crate) fn leased_keys(&self) -> impl Iterator<Item = (&Arc<[u8]>, i64)> {
         let keys = self.tree.iter_from(Position::default());
-        keys.filter(|history| history.lease != 0)
-            .map(|history| (&history.key, history.lease))
+        keys.filter(|history| history.newest.lease != 0)
+            .map(|history| (&history.key, history.newest.lease))
     }
 
     /// Returns the first position of a walk over `span` that continues after `resume`.
@@ -294,15 +290,8 @@ impl Index {
             }
             let key = history.key.clone();
             if history.is_live() {
-                let version = each(&key, history.lease);
-                self.add(
-                    Ok(position),
-                    Summary {
-                        key: &key,
-                        version,
-                        lease: 0,
-                    },
-                );
+                let version = each(&key, history.newest.lease);
+                self.add(Ok(position), Summary { key: &key, version });
             }
             (next, checked) = (position.next(), checked + 1);
             if checked >= max {
@@ -452,15 +441,8 @@ mod tests {
     fn put(index: &mut Index, key: &[u8], main: i64) -> (i64, i64) {
         let place = index.find(key);
         let numbers = index.numbers_of_put(place, main);
-        let version = Version::new((main, 0), Some(numbers), &[]);
-        index.add(
-            place,
-            Summary {
-                key,
-                version,
-                lease: 0,
-            },
-        );
+        let version = Version::new((main, 0), Some((numbers.0, numbers.1, 0)), &[]);
+        index.add(place, Summary { key, version });
         numbers
     }
 
@@ -496,7 +478,6 @@ mod tests {
             history.after(None).map(|version| Summary {
                 key: &history.key,
                 version: *version,
-                lease: 0,
             })
         });
         let mut restored = Index::default();

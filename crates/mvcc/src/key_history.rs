@@ -11,8 +11,6 @@ use crate::version::Version;
 pub(crate) struct KeyHistory {
     pub(crate) key: Arc<[u8]>,
     pub(crate) newest: Version,
-    /// The lease of the newest version; 0 if it has none.
-    pub(crate) lease: i64,
     older: Option<Box<Older>>,
 }
 
@@ -29,11 +27,10 @@ impl Keyed for KeyHistory {
 }
 
 impl KeyHistory {
-    pub(crate) fn new(key: Arc<[u8]>, newest: Version, lease: i64) -> Self {
+    pub(crate) fn new(key: Arc<[u8]>, newest: Version) -> Self {
         KeyHistory {
             key,
             newest,
-            lease,
             older: None,
         }
     }
@@ -83,7 +80,7 @@ impl KeyHistory {
         older.chain(is_after(&self.newest).then_some(&self.newest))
     }
 
-    pub(crate) fn push(&mut self, next: Version, lease: i64) {
+    pub(crate) fn push(&mut self, next: Version) {
         assert!(
             self.newest.revision() < next.revision(),
             "revision {}.{} of a key does not follow {}.{}",
@@ -92,7 +89,6 @@ impl KeyHistory {
             self.newest.main,
             self.newest.sub
         );
-        self.lease = lease;
         let old = std::mem::replace(&mut self.newest, next);
         let older = &mut self.older.get_or_insert_default().0;
         if older.len() == older.capacity() {

@@ -334,12 +334,12 @@ impl KeyTree {
     }
 
     /// Adds a version to the key at a position.
-    pub(crate) fn push(&mut self, position: Position, next: Version, lease: i64) {
+    pub(crate) fn push(&mut self, position: Position, next: Version) {
         let branch = &mut self.branches[position.branch];
         let leaf = &mut branch.children[position.leaf];
         let history = &mut leaf.children[position.at];
         let was_live = history.is_live();
-        history.push(next, lease);
+        history.push(next);
         if was_live != history.is_live() {
             self.count_change(position, next.main, !was_live);
         }

@@ -55,7 +55,7 @@ pub use event_values::EventValues;
 pub use file::{FileView, ReadBatches, Visit, VisitBatch};
 pub use hash::HashJob;
 pub use hash_scan::HashKv;
-pub use history::History;
+pub use history::{History, stored_event};
 pub use kv::RequestError;
 #[cfg(feature = "simulated-disk")]
 pub use memfile::MemFile;

@@ -80,8 +80,6 @@ pub(crate) enum Source {
     Unsorted(Box<Selection>),
     /// A list, in the order of the response.
     List(VecDeque<Entry>),
-    /// Pairs without values that are encoded already.
-    Encoded(VecDeque<Bytes>),
 }
 
 /// Pairs that are selected but not read. They pin their versions until they are dropped.
@@ -149,7 +147,6 @@ impl Pairs {
         match &self.source {
             Source::Walk(_) | Source::Unsorted(_) => 0,
             Source::List(entries) => entries.capacity() * size_of::<Entry>(),
-            Source::Encoded(pairs) => pairs.capacity() * size_of::<Bytes>() + self.bytes,
         }
     }
 
@@ -204,14 +201,6 @@ impl Pairs {
                 }
             }
             Source::List(list) => while list.pop_front().is_some_and(&mut add) {},
-            Source::Encoded(pairs) => {
-                self.count -= keys_max;
-                let encoded = pairs.drain(..keys_max).collect();
-                return Ok(Page {
-                    encoded,
-                    ..Page::of(&self.pin, entries)
-                });
-            }
             Source::Unsorted(_) => unreachable!("the pairs were sorted above"),
         }
         self.count -= entries.len();

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use ferrite_proto::mvccpb::KeyValue;
 
 use crate::error::Error;
 use crate::need::Need;
 use crate::pairs::{Entry, Page};
 use crate::pin::Pin;
+use crate::range::RangeOptions;
 use crate::store::Store;
 use crate::write::Event;
 
@@ -29,6 +31,25 @@ impl Store {
         match event.replaces {
             Some(revision) => self.get_known(key, revision, at).map(Some),
             None => self.get(key, at),
+        }
+    }
+
+    /// Reads keys, each at its revision, so that the caches have them. Ends after `bytes_max`, or at a pair that is unreadable.
+    pub fn load_values(&self, keys: &[(Bytes, i64)], bytes_max: usize) {
+        let mut bytes = 0;
+        for (key, revision) in keys {
+            let options = RangeOptions {
+                revision: *revision,
+                ..RangeOptions::default()
+            };
+            match self.range_uncounted(key, &[], options) {
+                Ok(found) => bytes += found.kvs.first().map_or(0, |it| it.value.len()),
+                Err(Error::Damaged(_)) => return,
+                Err(_) => {}
+            }
+            if bytes >= bytes_max {
+                return;
+            }
         }
     }
 

@@ -32,7 +32,7 @@ pub struct RangeOptions {
     pub revision: i64,
     /// Only count the keys.
     pub count_only: bool,
-    /// Use only the index: values and leases are missing.
+    /// Use only the index: values are missing.
     pub keys_only: bool,
     /// Stop at the limit instead of counting the whole range; `count` is then the number of returned pairs.
     pub skip_total: bool,
@@ -350,6 +350,7 @@ pub(crate) fn without_value((key, version): &(Arc<[u8]>, Version)) -> KeyValue {
         create_revision: version.created,
         mod_revision: version.main,
         version: version.version,
+        lease: version.lease,
         ..KeyValue::default()
     }
 }

@@ -19,8 +19,8 @@ const SHARE_DIVISOR: usize = 16;
 pub struct RevisionBatch {
     /// All keys, one after the other.
     keys: Vec<u8>,
-    /// Each revision with its lease, and the range of its key in `keys`.
-    revisions: Vec<((Version, i64), Range<usize>)>,
+    /// Each revision, and the range of its key in `keys`.
+    revisions: Vec<(Version, Range<usize>)>,
     is_sorted: bool,
     /// Size of all earlier batches.
     bytes_before: usize,
@@ -31,7 +31,7 @@ impl RevisionBatch {
         let start = self.keys.len();
         self.keys.extend_from_slice(summary.key);
         self.revisions
-            .push(((summary.version, summary.lease), start..self.keys.len()));
+            .push((summary.version, start..self.keys.len()));
     }
 
     fn bytes(&self) -> usize {
@@ -64,10 +64,9 @@ impl RevisionBatch {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Summary<'_>> {
         let revisions = self.revisions.iter();
-        revisions.map(|((version, lease), place)| Summary {
+        revisions.map(|(version, place)| Summary {
             key: &self.keys[place.clone()],
             version: *version,
-            lease: *lease,
         })
     }
 }

@@ -21,8 +21,6 @@ pub struct Summary<'a> {
     pub key: &'a [u8],
     /// The revision, and what is known about its pair.
     pub version: Version,
-    /// The lease of the key; 0 if it has none, and in a tombstone.
-    pub lease: i64,
 }
 
 impl<'a> Summary<'a> {
@@ -40,11 +38,10 @@ impl<'a> Summary<'a> {
         if main > REVISION_MAX {
             return Err(ReadError(format!("revision {main}.{sub} is too large")));
         }
-        let put = (!at.tombstone).then_some((fields.create_revision, fields.version));
+        let put = (!at.tombstone).then_some((fields.create_revision, fields.version, fields.lease));
         Ok(Summary {
             key: fields.key,
             version: Version::new((main, sub), put, value),
-            lease: if at.tombstone { 0 } else { fields.lease },
         })
     }
 }

@@ -11,6 +11,8 @@ pub struct Version {
     pub created: i64,
     /// Number of puts since the key was created; 0 in a tombstone.
     pub version: i64,
+    /// The lease of the key; 0 if it has none, and in a tombstone.
+    pub lease: i64,
     /// Position of the change in its transaction.
     pub sub: u32,
     /// Length of the stored key-value pair in bytes.
@@ -21,16 +23,21 @@ pub struct Version {
     pub tombstone: bool,
 }
 
-const _: () = assert!(size_of::<Version>() == 40);
+const _: () = assert!(size_of::<Version>() == 48);
 
 impl Version {
-    /// The version of a put with its create revision and its number, or of a deletion if `put` is `None`.
-    pub(crate) fn new((main, sub): (i64, u32), put: Option<(i64, i64)>, stored: &[u8]) -> Self {
-        let (created, version) = put.unwrap_or_default();
+    /// The version of a put with its create revision, its number and its lease, or of a deletion if `put` is `None`.
+    pub(crate) fn new(
+        (main, sub): (i64, u32),
+        put: Option<(i64, i64, i64)>,
+        stored: &[u8],
+    ) -> Self {
+        let (created, version, lease) = put.unwrap_or_default();
         Version {
             main,
             created,
             version,
+            lease,
             sub,
             // The database file holds no value of 2 GiB.
             length: u32::try_from(stored.len()).unwrap_or(u32::MAX),

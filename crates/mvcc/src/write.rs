@@ -126,7 +126,10 @@ impl Store {
             Some(old) => (old.stored_bytes(), [old.created, old.main, old.version]),
             None => (0, [state.current + 1, state.current + 1, 1]),
         };
-        let after = stored_length(&put.key, &put.value, [created, main, version, put.lease]);
+        let lease = existing
+            .filter(|_| put.ignore_lease)
+            .map_or(put.lease, |it| it.lease);
+        let after = stored_length(&put.key, &put.value, [created, main, version, lease]);
         after as i64 - before as i64
     }
 
@@ -184,12 +187,8 @@ impl WriteTxn<'_> {
             .map(Version::revision)
             .filter(|it| it.main < main);
         let (stored, kv) = encode(key, value, created, main, number, lease);
-        let version = Version::new((main, sub), Some((created, number)), &stored);
-        let summary = Summary {
-            key,
-            version,
-            lease,
-        };
+        let version = Version::new((main, sub), Some((created, number, lease)), &stored);
+        let summary = Summary { key, version };
         let (key, before) = RwLockUpgradableReadGuard::upgrade(state)
             .index
             .add(place, summary);

@@ -40,6 +40,8 @@ pub(crate) enum QueryError {
     InvalidName(String),
     #[error("cannot unmarshal DNS message")]
     Malformed,
+    #[error("lame referral")]
+    LameReferral,
     #[error("server misbehaving")]
     ServerFailure,
     #[error("server misbehaving ({0})")]
@@ -179,7 +181,11 @@ fn records<T>(
     answer: &Message<Bytes>,
     read: fn(&RecordData) -> Option<T>,
 ) -> Result<Vec<T>, QueryError> {
-    match answer.header().rcode() {
+    let header = answer.header();
+    // Such a server neither has the zone nor asks others, so its empty answer says nothing about the name.
+    let is_lame = !header.aa() && !header.ra() && answer.header_counts().ancount() == 0;
+    match header.rcode() {
+        Rcode::NOERROR if is_lame => return Err(QueryError::LameReferral),
         Rcode::NOERROR => {}
         Rcode::NXDOMAIN => return Err(QueryError::NotFound),
         Rcode::SERVFAIL => return Err(QueryError::ServerFailure),
@@ -193,5 +199,49 @@ fn records<T>(
     match found.is_empty() {
         true => Err(QueryError::NotFound),
         false => Ok(found),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::UdpSocket;
+
+    use domain::rdata::A;
+
+    use super::*;
+
+    /// Starts a server that answers one query, with an address or with nothing.
+    fn server(offers_recursion: bool, has_address: bool) -> SocketAddr {
+        let socket = UdpSocket::bind("127.0.0.1:0").expect("a port");
+        let address = socket.local_addr().expect("an address");
+        std::thread::spawn(move || {
+            let mut bytes = [0; 512];
+            let (length, client) = socket.recv_from(&mut bytes).expect("a query");
+            let query = Message::from_octets(&bytes[..length]).expect("a message");
+            let mut answer = MessageBuilder::new_vec()
+                .start_answer(&query, Rcode::NOERROR)
+                .expect("room");
+            answer.header_mut().set_ra(offers_recursion);
+            if has_address {
+                let name = query.sole_question().expect("a question").into_qname();
+                answer
+                    .push((name, 60, A::from_octets(10, 0, 0, 1)))
+                    .expect("room");
+            }
+            socket.send_to(&answer.finish(), client).expect("an answer");
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn the_next_server_is_asked_only_if_an_empty_answer_is_lame() {
+        for is_lame in [true, false] {
+            let resolver =
+                Resolver::parse("").with_servers(vec![server(!is_lame, false), server(true, true)]);
+            let found = resolver
+                .query("member.example.", Rtype::A, |_| Some(()))
+                .await;
+            assert_eq!(found.is_ok(), is_lame, "{found:?}");
+        }
     }
 }

@@ -7,6 +7,8 @@
 mod linux;
 #[cfg(target_os = "macos")]
 mod macos;
+#[cfg(target_os = "linux")]
+mod page_cache;
 pub mod reads;
 pub mod stdio;
 
@@ -14,3 +16,5 @@ pub mod stdio;
 pub use linux::*;
 #[cfg(target_os = "macos")]
 pub use macos::*;
+#[cfg(target_os = "linux")]
+use page_cache::PageCache;

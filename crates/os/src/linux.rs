@@ -9,17 +9,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::SocketAddr;
 use std::path::PathBuf;
 
-/// Fills `buffer` from the cache of the system. Returns false if bytes are missing there, or if the file system cannot tell.
-pub(crate) fn read_if_cached(file: &File, buffer: &mut [u8], offset: u64) -> bool {
-    let (length, flags) = (buffer.len(), rustix::io::ReadWriteFlags::NOWAIT);
-    rustix::io::preadv2(file, &mut [io::IoSliceMut::new(buffer)], offset, flags) == Ok(length)
-}
-
-/// Keeps reads from updating the access time of a file, which can wait for the journal of its file system.
-pub fn skip_access_times(file: &File) {
-    let _has_other_owner = rustix::fs::fcntl_setfl(file, rustix::fs::OFlags::NOATIME);
-}
-
 /// Takes the write lock on a whole file without waiting: an open-file-description lock, as etcd does. Closing the file
 /// releases the lock.
 ///

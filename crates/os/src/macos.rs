@@ -8,13 +8,21 @@ use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Returns false, because macOS has no read that is limited to its cache.
-pub(crate) fn read_if_cached(_file: &File, _buffer: &mut [u8], _offset: u64) -> bool {
-    false
-}
+/// macOS has no read that is limited to its cache, so every read counts as one from the device.
+#[derive(Debug)]
+pub(crate) struct PageCache;
 
-/// Does nothing, because macOS has no such flag for a file.
-pub fn skip_access_times(_file: &File) {}
+impl PageCache {
+    pub(crate) fn of(_file: &File) -> PageCache {
+        PageCache
+    }
+
+    pub(crate) fn read(&self, _file: &File, _buffer: &mut [u8], _offset: u64) -> bool {
+        false
+    }
+
+    pub(crate) fn read_ahead(_file: &File, _offset: u64) {}
+}
 
 /// Takes the write lock on a whole file without waiting, with flock(2) as etcd does. Closing the file releases the lock.
 ///

@@ -6,6 +6,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use crate::PageCache;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
     MayWait,
@@ -20,7 +22,7 @@ thread_local! {
 
 static WAITING_READS: AtomicUsize = AtomicUsize::new(0);
 
-/// Runs `read`, in which [`read_exact_at`] fails unless the system has the bytes in its cache. Returns `None` if that has happened.
+/// Runs `read`, in which [`Reader::read_exact_at`] fails unless the system has the bytes in its cache. Returns `None` if that has happened.
 pub fn from_cache<T>(read: impl FnOnce() -> T) -> Option<T> {
     let outer = MODE.replace(Mode::CacheOnly);
     let result = read();
@@ -47,15 +49,29 @@ pub fn is_device_read() -> bool {
     WAITING_READS.load(Ordering::Relaxed) > 0
 }
 
-/// Fills `buffer` from `offset`.
-///
-/// # Errors
-/// As for [`from_device`].
-pub fn read_exact_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-    if MODE.get() != Mode::MayWait && crate::read_if_cached(file, buffer, offset) {
-        return Ok(());
+/// Reads one open file.
+#[derive(Debug)]
+pub struct Reader(PageCache);
+
+impl Reader {
+    /// Prepares the reads of this file.
+    pub fn of(file: &File) -> Reader {
+        Reader(PageCache::of(file))
     }
-    from_device(|| file.read_exact_at(buffer, offset))
+
+    /// Fills `buffer` from `offset` of that file.
+    ///
+    /// # Errors
+    /// As for [`from_device`].
+    pub fn read_exact_at(&self, file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        if MODE.get() != Mode::MayWait && self.0.read(file, buffer, offset) {
+            return Ok(());
+        }
+        from_device(|| {
+            PageCache::read_ahead(file, offset);
+            file.read_exact_at(buffer, offset)
+        })
+    }
 }
 
 #[cfg(test)]

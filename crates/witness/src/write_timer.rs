@@ -13,7 +13,6 @@ pub struct WriteTimer {
     /// Whether one of those writes had entries.
     had_entries: bool,
     recent: usize,
-    held: usize,
 }
 
 impl WriteTimer {
@@ -29,11 +28,6 @@ impl WriteTimer {
         (self.unfinished, self.seen) = (self.unfinished.saturating_sub(1), 0);
     }
 
-    /// Sets for how many ticks the voter has taken no entries for another reason. That counts as a write in progress.
-    pub fn set_held_ticks(&mut self, ticks: usize) {
-        self.held = ticks;
-    }
-
     /// Counts a tick.
     pub fn tick(&mut self) {
         self.seen += usize::from(self.unfinished > 0);
@@ -46,7 +40,7 @@ impl WriteTimer {
 
     /// The whole ticks for which the write in progress has lasted.
     pub fn current_ticks(&self) -> usize {
-        self.seen.saturating_sub(1).max(self.held)
+        self.seen.saturating_sub(1)
     }
 
     /// The duration of the last write with entries, or of a later write that is longer. It stays high between the syncs of a slow disk.

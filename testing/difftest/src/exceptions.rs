@@ -102,10 +102,10 @@ pub const LIST: &[Exception] = &[
     },
     Exception {
         row: "KV-09",
-        what: "keys-only ranges come from the index since 3.7 and show no lease, unless sorted by value",
-        against: BEFORE_3_6,
-        apply: |context, _, etcd| {
-            ranges(context.call, etcd, &mut |request, response| {
+        what: "keys-only ranges of etcd 3.7 show no lease, unless sorted by value",
+        against: &[ServerKind::Etcd],
+        apply: |context, ferrite, _| {
+            ranges(context.call, ferrite, &mut |request, response| {
                 if request.keys_only
                     && request.sort_target != pb::range_request::SortTarget::Value as i32
                 {

@@ -98,6 +98,8 @@ pub struct Current {
     pub revision: i64,
     /// ID of the cluster.
     pub cluster_id: u64,
+    /// ID of the member that has answered.
+    pub member_id: u64,
     /// The current term.
     pub raft_term: u64,
 }
@@ -114,6 +116,7 @@ pub async fn current(client: &Client) -> Result<Current, Status> {
     Ok(Current {
         revision: header.revision,
         cluster_id: header.cluster_id,
+        member_id: header.member_id,
         raft_term: header.raft_term,
     })
 }
@@ -237,7 +240,7 @@ pub async fn are_same(
 }
 
 /// Whether the cluster is proved to be another one than that of a position.
-pub async fn is_another(client: &Client, at: Position) -> Result<bool, Status> {
+async fn is_another(client: &Client, at: Position) -> Result<bool, Status> {
     let now = current(client).await?;
     if now.cluster_id != at.cluster_id || now.revision < at.revision || now.raft_term < at.raft_term
     {
@@ -403,7 +406,13 @@ impl Follower {
         let used = self.held.iter().flat_map(|batch| &batch.leases);
         let ids: BTreeSet<i64> = used.map(|used| used.id).collect();
         let patience = (context.settings.every / 3).clamp(PATIENCE_MIN, PATIENCE_MAX);
-        let ttls = leases::read(&context.client, ids.iter().copied(), patience).await;
+        let ttls = leases::read(
+            &context.client,
+            self.at.cluster_id,
+            ids.iter().copied(),
+            patience,
+        )
+        .await;
         if ttls.len() < ids.len() {
             self.leases = Leases::default();
         }

@@ -12,8 +12,8 @@ use ferrite_mvcc::schema::Bucket;
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
-use super::follow::{self, Position};
-use super::{Context, hanging};
+use super::follow::Position;
+use super::{Context, hanging, origin};
 use crate::database::{self, Auth};
 use crate::error::Error;
 use crate::moment::Moment;
@@ -37,18 +37,20 @@ pub struct Prepared {
     sealed: Arc<File>,
 }
 
-/// Receives a snapshot, and compresses and encrypts it. Its revision must be at least `first`, and its cluster that of `last`.
+/// Receives a snapshot, and compresses and encrypts it. It must continue `last`.
 ///
 /// # Errors
-/// The snapshot is damaged or older than `first`, the cluster does not respond or refuses, or the disk is full.
-pub async fn prepare(
-    context: Context,
-    first: i64,
-    last: Position,
-    now: Moment,
-) -> Result<Prepared, Error> {
+/// The snapshot is damaged, older than `last` or of another cluster, the cluster does not respond or refuses, or the disk is full.
+pub async fn prepare(context: Context, last: Position, now: Moment) -> Result<Prepared, Error> {
+    let member_id = origin::current_of(&context.client, last.cluster_id)
+        .await?
+        .member_id;
     let mut snapshot = receive(&context).await?;
-    if follow::is_another(&context.client, last).await? {
+    if origin::current_of(&context.client, last.cluster_id)
+        .await?
+        .raft_term
+        < last.raft_term
+    {
         return Err(Error::Snapshot("the cluster was replaced".to_owned()));
     }
     let (observer, bytes) = (
@@ -56,12 +58,7 @@ pub async fn prepare(
         snapshot.metadata().map_or(0, |it| it.len()),
     );
     let prepared = tokio::task::spawn_blocking(move || {
-        let (revision, auth) = inspect(&snapshot)?;
-        if revision < first {
-            return Err(Error::Snapshot(format!(
-                "the member is behind: it is at revision {revision} of {first}"
-            )));
-        }
+        let (revision, auth) = inspect(&snapshot, last, member_id)?;
         let recipients = &context.settings.recipients;
         let mut sealed = context.work.file()?;
         let written = snapshot
@@ -143,7 +140,7 @@ async fn receive(context: &Context) -> Result<File, Error> {
 }
 
 /// Verifies a database, and returns its latest revision and the state of its users and roles.
-fn inspect(snapshot: &File) -> Result<(i64, Auth), Error> {
+fn inspect(snapshot: &File, last: Position, member_id: u64) -> Result<(i64, Auth), Error> {
     let db = temporary::open_database(snapshot)?;
     if let Some(problem) = db.check()?.first() {
         return Err(Error::Snapshot(format!("it is damaged: {problem}")));
@@ -152,5 +149,17 @@ fn inspect(snapshot: &File) -> Result<(i64, Auth), Error> {
     if tx.bucket(Bucket::Key.name().as_bytes())?.is_none() {
         return Err(Error::Snapshot("it is no database of etcd".to_owned()));
     }
-    Ok((database::latest(&tx)?, database::auth(&tx)?))
+    let revision = database::latest(&tx)?;
+    if revision < last.revision {
+        return Err(Error::Snapshot(format!(
+            "the member is behind: it is at revision {revision} of {}",
+            last.revision
+        )));
+    }
+    if !origin::continues(&tx, last, member_id)? {
+        return Err(Error::Snapshot(
+            "it is from another cluster than the saved changes; check --endpoints".to_owned(),
+        ));
+    }
+    Ok((revision, database::auth(&tx)?))
 }

@@ -53,15 +53,26 @@ impl Leases {
 
 /// Reads the granted time to live of a lease, in seconds. It is 0 if the lease has ended.
 pub async fn granted_ttl(client: &Client, id: i64) -> Result<i64, Status> {
+    Ok(ask(client, id).await?.1)
+}
+
+/// Returns the ID of the cluster that answers, and the granted time to live.
+async fn ask(client: &Client, id: i64) -> Result<(u64, i64), Status> {
     let request = pb::LeaseTimeToLiveRequest { id, keys: false };
-    let response = client.lease().lease_time_to_live(request).await?;
-    Ok(response.into_inner().granted_ttl.max(0))
+    let response = client
+        .lease()
+        .lease_time_to_live(request)
+        .await?
+        .into_inner();
+    let header = response.header.unwrap_or_default();
+    Ok((header.cluster_id, response.granted_ttl.max(0)))
 }
 
 /// Reads the granted times to live of leases. Gives up when no request succeeds for `patience`; the remaining leases
 /// are then missing in the result.
 pub async fn read(
     client: &Client,
+    cluster_id: u64,
     ids: impl IntoIterator<Item = i64>,
     patience: Duration,
 ) -> BTreeMap<i64, i64> {
@@ -71,10 +82,13 @@ pub async fn read(
     loop {
         for id in ids.by_ref().take(REQUESTS_MAX - requests.len()) {
             let client = client.clone();
-            requests.spawn(async move { (id, granted_ttl(&client, id).await) });
+            requests.spawn(async move { (id, ask(&client, id).await) });
         }
         match tokio::time::timeout(patience, requests.join_next()).await {
-            Ok(Some(Ok((id, Ok(ttl))))) => found.insert(id, ttl),
+            // Another cluster would call the lease ended.
+            Ok(Some(Ok((id, Ok((of, ttl)))))) if [0, cluster_id].contains(&of) => {
+                found.insert(id, ttl)
+            }
             // The client has already repeated a failed request on the other endpoints.
             _ => return found,
         };

@@ -17,6 +17,7 @@ mod full;
 mod hanging;
 pub mod http;
 pub(crate) mod leases;
+mod origin;
 mod owner;
 pub(crate) mod probe;
 mod recorder;

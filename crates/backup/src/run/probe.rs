@@ -4,7 +4,7 @@
 use ferrite_client::{Client, Code, ServerError, Status, pb};
 use tokio::time::Instant;
 
-use super::follow;
+use super::origin;
 use crate::database::Auth;
 
 /// The state of the cluster.
@@ -18,9 +18,9 @@ pub struct Probe {
 }
 
 /// Reads the state of the cluster.
-pub async fn probe(client: Client) -> Result<Probe, Status> {
+pub async fn probe(client: Client, cluster_id: u64) -> Result<Probe, Status> {
     let at = Instant::now();
-    let revision = follow::current(&client).await?.revision;
+    let revision = origin::current_of(&client, cluster_id).await?.revision;
     let auth = auth(&client).await?;
     Ok(Probe { revision, at, auth })
 }

@@ -1,7 +1,7 @@
 //! Chooses the series of a session: continues the last one, or begins a new one if that is impossible.
 
-use super::Context;
 use super::follow::{self, Current, Position};
+use super::{Context, origin};
 use crate::catalog::Catalog;
 use crate::error::Error;
 use crate::moment::Moment;
@@ -32,6 +32,7 @@ pub async fn start(
     state: &State,
     interrupted: Option<String>,
 ) -> Result<Start, Error> {
+    origin::compare_endpoints(&context.client).await?;
     let now = follow::current(&context.client).await?;
     let catalog = Catalog::read(&context.storage).await?;
     let reason = match (interrupted, catalog.latest().zip(catalog.series.last())) {

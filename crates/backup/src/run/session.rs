@@ -278,7 +278,10 @@ impl<'a> Session<'a> {
         let due = Instant::now() + self.margin();
         self.save_due.get_or_insert(due);
         if !self.probing.is_running() {
-            self.probing = Task::spawn(probe::probe(self.context.client.clone()));
+            self.probing = Task::spawn(probe::probe(
+                self.context.client.clone(),
+                self.start.at.cluster_id,
+            ));
         }
         if let Some(full) = self.schedule.last()
             && let Some(checker) = self.checker.take()
@@ -453,13 +456,9 @@ impl<'a> Session<'a> {
             Some(Step::Receive) => {
                 context.status.taking_full();
                 context.is_copying.store(true, Ordering::Relaxed);
-                let (first, now) = (self.start.at.revision, self.clock.now());
-                self.receiving = Task::spawn(full::prepare(
-                    context.clone(),
-                    first,
-                    self.recorder.last(),
-                    now,
-                ));
+                let now = self.clock.now();
+                self.receiving =
+                    Task::spawn(full::prepare(context.clone(), self.recorder.last(), now));
             }
             // Only the watch shows that a later revision continues this series.
             Some(Step::Store(prepared, _))

@@ -46,6 +46,7 @@ pub fn builder(
     let variables = environment.clone();
     let profile = Profile::read(&environment)?;
     credentials(&mut environment, &profile)?;
+    aws_endpoint::choose_sts(&mut environment, |key| profile.get(key))?;
     let settings: [(&[&str], &[&str]); 5] = [
         (&[STYLE], &["s3.addressing_style"]),
         (&ENDPOINTS, &["endpoint_url", "s3.endpoint_url"]),

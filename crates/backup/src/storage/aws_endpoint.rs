@@ -2,7 +2,7 @@
 
 use url::{Host, Url};
 
-use super::environment::{Environment, Invalid};
+use super::environment::{Environment, Invalid, check, is_plain_http};
 
 /// The variables with the URL of S3, by precedence.
 pub const ENDPOINTS: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
@@ -13,6 +13,31 @@ pub const STYLE: &str = "AWS_ADDRESSING_STYLE";
 /// The setting of `object_store` for an endpoint whose host begins with the bucket.
 const VIRTUAL_HOST: &str = "AWS_VIRTUAL_HOSTED_STYLE_REQUEST";
 const STS: &str = "AWS_ENDPOINT_URL_STS";
+
+/// Sets the URL at which a web identity gets its keys, if one is configured for STS or for all services.
+pub fn choose_sts<'a>(
+    environment: &mut Environment,
+    of_profile: impl Fn(&str) -> Option<&'a str>,
+) -> Result<(), Invalid> {
+    let is_used = environment.get("AWS_WEB_IDENTITY_TOKEN_FILE").is_some()
+        && environment.get("AWS_ACCESS_KEY_ID").is_none();
+    let configured = (environment.first(&[STS, "AWS_ENDPOINT_URL"]))
+        .or(of_profile("sts.endpoint_url"))
+        .or(of_profile("endpoint_url"));
+    match configured.filter(|_| is_used).map(str::to_owned) {
+        Some(url) if is_plain_http(&url) => {
+            return Err(Invalid(format!(
+                "the token of a web identity is not sent to {url}: set {STS} to a URL with https://"
+            )));
+        }
+        Some(url) => {
+            check(STS, &url).map_err(|reason| Invalid(format!("the endpoint of STS: {reason}")))?;
+            environment.set(STS, &url);
+        }
+        None => {}
+    }
+    Ok(())
+}
 
 /// Sets the variables of the endpoints for the region and the addressing style.
 pub fn choose(environment: &mut Environment, bucket: &str) -> Result<(), Invalid> {
@@ -79,6 +104,32 @@ fn with_bucket(endpoint: &str, bucket: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_endpoint_for_all_services_is_that_of_sts_too() {
+        for (variable, key, expected) in [
+            (
+                "AWS_ENDPOINT_URL",
+                "sts.endpoint_url",
+                Some("https://variable"),
+            ),
+            (
+                "AWS_ENDPOINT_URL_S3",
+                "endpoint_url",
+                Some("https://profile"),
+            ),
+            ("AWS_ENDPOINT_URL_S3", "s3.endpoint_url", None),
+        ] {
+            let mut environment = Environment::default();
+            environment.set("AWS_WEB_IDENTITY_TOKEN_FILE", "token");
+            environment.set(variable, "https://variable");
+            choose_sts(&mut environment, |it| {
+                (it == key).then_some("https://profile")
+            })
+            .expect("valid settings");
+            assert_eq!(environment.get(STS), expected);
+        }
+    }
 
     #[test]
     fn the_host_follows_from_the_region_and_the_addressing_style() {

@@ -32,8 +32,7 @@ impl Profile {
         let name = environment.first(&variables).unwrap_or("default");
         let [config, credentials] = files(environment).map(read_file);
         let (config, credentials) = (config?, credentials?);
-        let mut values = with_defaults(&config, &format!("profile {name}"));
-        values.extend(with_defaults(&config, name));
+        let mut values = configured(&config, name);
         values.extend(with_defaults(&credentials, name));
         if let Some(Some(services)) = values.get("services") {
             values.extend(section(&config, &format!("services {services}")).unwrap_or_default());
@@ -87,6 +86,17 @@ fn read_file(path: Option<PathBuf>) -> Result<String, Invalid> {
             _ => Err(Invalid(format!("{}: {error}", path.display()))),
         },
     }
+}
+
+/// Reads a profile of the config file. The AWS command line ignores a section without the word `profile`, except `[default]`. Here it
+/// counts if the proper one is missing, because ignoring its endpoint would send an existing backup to another server.
+fn configured(config: &str, name: &str) -> Values {
+    let proper = format!("profile {name}");
+    let mut values = with_defaults(config, &proper);
+    if name == "default" || section(config, &proper).is_none() {
+        values.extend(with_defaults(config, name));
+    }
+    values
 }
 
 /// Reads a section with the settings that it inherits from `[DEFAULT]`.
@@ -171,6 +181,16 @@ mod tests {
             let found = with_defaults(text, "b").remove("key").flatten();
             assert_eq!(found.as_deref(), expected, "{text:?}");
         }
+    }
+
+    #[test]
+    fn a_section_without_the_word_profile_counts_only_if_it_is_alone() {
+        let keys = |text| Vec::from_iter(configured(text, "a").into_keys());
+        assert_eq!(
+            keys("[profile a]\nregion = r\n[a]\nendpoint_url = u"),
+            ["region"]
+        );
+        assert_eq!(keys("[a]\nendpoint_url = u"), ["endpoint_url"]);
     }
 
     #[test]

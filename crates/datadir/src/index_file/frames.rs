@@ -165,14 +165,11 @@ impl<'a> Records<'a> {
             version: self.signed()?,
             length: self.short()?,
             checksum: self.checksum()?,
+            lease: self.signed()?,
         };
-        let (lease, length) = (self.signed()?, self.short()?);
+        let length = self.short()?;
         let key = self.0.split_off(..length as usize).ok_or_else(invalid)?;
-        Ok(Summary {
-            key,
-            version,
-            lease,
-        })
+        Ok(Summary { key, version })
     }
 }
 
@@ -242,14 +239,7 @@ impl FrameWriter {
         Ok(())
     }
 
-    pub(super) fn summary(
-        &mut self,
-        Summary {
-            key,
-            version,
-            lease,
-        }: Summary<'_>,
-    ) -> io::Result<()> {
+    pub(super) fn summary(&mut self, Summary { key, version }: Summary<'_>) -> io::Result<()> {
         let frame = self.frame(REVISIONS)?;
         let Version {
             main,
@@ -259,6 +249,7 @@ impl FrameWriter {
             version,
             length,
             checksum,
+            lease,
         } = version;
         put_numbers(
             frame,

@@ -29,13 +29,13 @@ fn summary(main: i64) -> Summary<'static> {
         tombstone: false,
         created: 2,
         version: 3,
+        lease: 7,
         length: 300,
         checksum: 0x0403_0201,
     };
     Summary {
         key: b"key",
         version,
-        lease: 7,
     }
 }
 
@@ -64,10 +64,7 @@ fn live(location: &Location, stamp: u64) -> Option<Vec<i64>> {
     let (mut revisions, mut live) = (LiveRevisions::new(found.section()), Vec::new());
     let mut visit = |read: Summary<'_>| {
         let written = summary(read.version.main);
-        assert_eq!(
-            (read.key, read.version, read.lease),
-            (written.key, written.version, written.lease)
-        );
+        assert_eq!((read.key, read.version), (written.key, written.version));
         live.push(read.version.main);
         Ok(())
     };

@@ -229,8 +229,8 @@ fn plan<'a>(
 fn holds(compare: &Compare, at: ReadPoint<'_>, read: &mut Read<'_>) -> Result<bool, RequestError> {
     let target = CompareTarget::try_from(compare.target).ok();
     let all_hold = |pairs: &[KeyValue]| pairs.iter().all(|kv| holds_for(compare, target, kv));
-    // Only value and lease are not in the index.
-    let keys_only = !matches!(target, Some(CompareTarget::Value | CompareTarget::Lease));
+    // Only the value is not in the index.
+    let keys_only = target != Some(CompareTarget::Value);
     let options = RangeOptions {
         keys_only,
         short_bytes_max: (!compare.range_end.is_empty()).then_some(INLINE_BYTES),
@@ -311,8 +311,12 @@ fn check_plan(
             PlannedOp::Range(range) => check_revision(range, compacted, current)?,
             PlannedOp::Put(put) => {
                 check_lease(put, leases)?;
-                // The value is read too, so that damage shows before the first change.
-                if needs_key(put) && read(&put.key, &[], RangeOptions::default())?.count == 0 {
+                // A value that the put keeps is read too, so that damage shows before the first change.
+                let options = RangeOptions {
+                    keys_only: !put.ignore_value,
+                    ..RangeOptions::default()
+                };
+                if needs_key(put) && read(&put.key, &[], options)?.count == 0 {
                     return Err(RequestError::KeyNotFound);
                 }
             }
@@ -410,14 +414,14 @@ fn check_lease(put: &PutRequest, leases: &dyn LeaseAttachments) -> Result<(), Re
     Ok(())
 }
 
-/// Reads the previous pair of a put, without its value and lease unless the put keeps one of them. The metrics count this read for
+/// Reads the previous pair of a put, without its value unless the put keeps that. The metrics count this read for
 /// `prev_kv` too, as etcd's do on every member.
 fn previous_of(txn: &WriteTxn<'_>, put: &PutRequest) -> Result<Option<KeyValue>, RequestError> {
     if !needs_key(put) && !put.prev_kv {
         return Ok(None);
     }
     let options = RangeOptions {
-        keys_only: !needs_key(put),
+        keys_only: !put.ignore_value,
         ..RangeOptions::default()
     };
     Ok(txn.range(&put.key, &[], options)?.kvs.pop())

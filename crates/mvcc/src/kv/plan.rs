@@ -49,14 +49,9 @@ impl Plan {
         self.target != SortTarget::Key || self.is_descending
     }
 
-    /// As in etcd, keys that are sorted by value come with their leases, which the index does not know.
-    pub fn has_leases_only(&self) -> bool {
-        self.keys_only && self.target == SortTarget::Value
-    }
-
     /// Whether the stored pairs are needed, and not only the index.
     pub fn reads_pairs(&self) -> bool {
-        !self.keys_only || self.has_leases_only()
+        !self.keys_only || self.target == SortTarget::Value
     }
 
     /// Most pairs that are taken from the index after the filter. Of these, the sort and the limit choose.

@@ -1,12 +1,10 @@
 //! Selects the pairs of a long range from the index, in steps, without reading their values.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use ferrite_proto::etcdserverpb::range_request::SortTarget;
 use ferrite_proto::etcdserverpb::{RangeRequest, RangeResponse};
-use prost::Message as _;
 
 use super::plan::Plan;
 use super::value_order::sort_by_value;
@@ -98,7 +96,7 @@ impl Selection {
             },
             plan,
             // The size of a response depends on the order only if the limit chooses among the pairs.
-            needs_list: plan.is_sorted() && (total > plan.limit || plan.has_leases_only()),
+            needs_list: plan.is_sorted() && total > plan.limit,
             list: Vec::new(),
             kept_bytes_max: INLINE_BYTES,
             total,
@@ -186,12 +184,6 @@ impl Selection {
     /// Sorts the list after the last step, and measures it.
     fn take_list(&mut self, store: &Store) -> Result<Source, Error> {
         self.sort(store)?;
-        if self.plan.has_leases_only() {
-            let encoded = self.encode_without_values(store)?;
-            self.list = Vec::new();
-            self.bytes = encoded.iter().map(|pair| field_bytes(pair.len())).sum();
-            return Ok(Source::Encoded(encoded));
-        }
         let size = |(key, version): &Entry| size_in_response(key, version, self.plan.keys_only);
         self.bytes = self.list.iter().map(size).sum();
         self.list.shrink_to_fit();
@@ -205,12 +197,7 @@ impl Selection {
 
     /// The memory that [`Selection::sorted`] takes at most: the list, and as much again for the sort.
     pub(crate) fn sort_memory(&self) -> usize {
-        let encoded = if self.plan.has_leases_only() {
-            self.bytes
-        } else {
-            0
-        };
-        2 * self.list_capacity() * size_of::<Entry>() + encoded
+        2 * self.list_capacity() * size_of::<Entry>()
     }
 
     /// Repeats a finished selection, and returns its sorted list.
@@ -248,15 +235,6 @@ impl Selection {
         list.truncate(self.plan.limit);
         Ok(())
     }
-
-    fn encode_without_values(&self, store: &Store) -> Result<VecDeque<Bytes>, Error> {
-        let encode = |entry| {
-            let mut pair = read_one(store, &self.pin, entry)?;
-            pair.value.clear();
-            Ok(pair.encode_to_vec().into())
-        };
-        self.list.iter().map(encode).collect()
-    }
 }
 
 /// The size of a pair in the response, in bytes.
@@ -265,7 +243,12 @@ fn size_in_response(key: &[u8], version: &Version, keys_only: bool) -> usize {
         true => stored_length(
             key,
             &[],
-            [version.created, version.main, version.version, 0],
+            [
+                version.created,
+                version.main,
+                version.version,
+                version.lease,
+            ],
         ),
         false => version.stored_bytes(),
     })

@@ -322,7 +322,7 @@ fn kv09_keys_only_comes_from_the_index() {
     };
     let kv = kv::range(&m.store, &keys_only).unwrap().kvs.remove(0);
     assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (2, 2, 1));
-    assert_eq!((&kv.value[..], kv.lease), (&b""[..], 0));
+    assert_eq!((&kv.value[..], kv.lease), (&b""[..], 5));
     let by_value = RangeRequest {
         sort_target: 4,
         ..keys_only

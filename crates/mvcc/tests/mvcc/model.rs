@@ -117,9 +117,6 @@ impl Model {
         if r.keys_only {
             for kv in &mut kvs {
                 kv.value = Bytes::new();
-                if r.sort_target != 4 {
-                    kv.lease = 0;
-                }
             }
         }
         response.kvs = kvs;

@@ -74,7 +74,7 @@ impl PeerHashClient<'_> {
     async fn hash_of(&self, member: &Member, revision: Revision) -> PeerHash {
         let id = member.id;
         for url in &member.peer_urls {
-            match self.hash_at(url, revision).await {
+            match ask_hash(self.dialer, url, self.cluster.id, revision, self.timeout).await {
                 Ok(found) => {
                     let hash = Some(found);
                     return PeerHash { id, hash };
@@ -91,32 +91,42 @@ impl PeerHashClient<'_> {
         }
         PeerHash { id, hash: None }
     }
+}
 
-    async fn hash_at(&self, url: &str, revision: Revision) -> Result<HashKv, String> {
-        let client = HttpClient::new(self.dialer, self.timeout, ANSWER_BYTES_MAX);
-        let cluster_id = hex(self.cluster.id);
-        let headers = [
-            ("Content-Type", "application/json"),
-            ("X-Etcd-Cluster-ID", cluster_id.as_str()),
-        ];
-        let body = Bytes::from(format!("{{\"revision\":{revision}}}"));
-        let reply = client
-            .request(url, Method::GET, HASH_PATH, &headers, body)
-            .await
-            .map_err(|error| error.to_string())?;
-        if reply.status != StatusCode::OK {
-            let text = String::from_utf8_lossy(&reply.body);
-            return Err(text.trim_end().chars().take(200).collect());
-        }
-        let reported: HashKvReply =
-            serde_json::from_slice(&reply.body).map_err(|error| error.to_string())?;
-        Ok(HashKv {
-            hash: reported.hash,
-            compact_revision: reported.compact_revision,
-            hash_revision: reported.hash_revision,
-            current_revision: reported.header.revision,
-        })
+/// Requests the hash at a revision from the peer port of a member.
+///
+/// # Errors
+/// The member does not respond, or refuses.
+pub async fn ask_hash(
+    dialer: &Dialer,
+    url: &str,
+    cluster_id: ferrite_membership::ClusterId,
+    revision: Revision,
+    timeout: Duration,
+) -> Result<HashKv, String> {
+    let client = HttpClient::new(dialer, timeout, ANSWER_BYTES_MAX);
+    let cluster_id = hex(cluster_id);
+    let headers = [
+        ("Content-Type", "application/json"),
+        ("X-Etcd-Cluster-ID", cluster_id.as_str()),
+    ];
+    let body = Bytes::from(format!("{{\"revision\":{revision}}}"));
+    let reply = client
+        .request(url, Method::GET, HASH_PATH, &headers, body)
+        .await
+        .map_err(|error| error.to_string())?;
+    if reply.status != StatusCode::OK {
+        let text = String::from_utf8_lossy(&reply.body);
+        return Err(text.trim_end().chars().take(200).collect());
     }
+    let reported: HashKvReply =
+        serde_json::from_slice(&reply.body).map_err(|error| error.to_string())?;
+    Ok(HashKv {
+        hash: reported.hash,
+        compact_revision: reported.compact_revision,
+        hash_revision: reported.hash_revision,
+        current_revision: reported.header.revision,
+    })
 }
 
 async fn local_hash(store: &Arc<Store>) -> Result<HashKv, String> {

@@ -45,7 +45,7 @@ pub const PUT_RUN_MAX: Duration = Duration::from_millis(10);
 pub const BATCH_INTERVAL: Duration = Duration::from_secs(10);
 /// A commit is due when its entries have taken this long to apply. A start applies at most two such batches again.
 pub const REPLAY_TIME_MAX: Duration = Duration::from_millis(250);
-/// Election timeouts for which the apply stage may wait for the database, while the entries behind it fit into memory. A commit has two
+/// Election timeouts for which the apply stage may wait for the database. A commit has two
 /// syncs, and on a disk that does not count as stalled each may take one timeout.
 pub const DATABASE_STALL_TIMEOUTS: usize = 2;
 

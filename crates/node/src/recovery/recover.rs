@@ -33,7 +33,7 @@ use ferrite_datadir::{damage, defrag, members};
 use ferrite_injected_bugs::rare_branch;
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::flags::{Taken, check_unused};
-use ferrite_lifecycle::history::{History, forced_origin, origin_of};
+use ferrite_lifecycle::history::{EMPTY_REVISION, History, forced_origin, origin_of};
 use ferrite_membership::{
     Cluster, ClusterId, Member, Version, conf_change_for_bootstrap, initial, parse_initial_cluster,
 };
@@ -303,11 +303,24 @@ pub fn identity(cluster_id: ClusterId, member_id: MemberId) -> Identity {
     }
 }
 
-fn found(identity: Identity, storage: &MemStorage, applier: &Applier) -> Found {
+/// Whether the log begins with the snapshot of a restore. A bootstrap with a tiny `--snapshot-count` has such a snapshot too, but has
+/// recorded its origin before.
+fn begins_with_restore(
+    disk: &Disk,
+    config: &Config,
+    record: &walpb::Snapshot,
+) -> Result<bool, StartError> {
+    let bootstraps = [EMPTY_REVISION, forced_origin(EMPTY_REVISION)].map(Some);
+    Ok(record.index > LogIndex::ZERO && !bootstraps.contains(&known_history(disk, config)?.origin))
+}
+
+fn found(identity: Identity, storage: &MemStorage, applier: &Applier, is_restored: bool) -> Found {
     let applied_term = applier.progress().term;
     let origin = origin_of(
         applier.store().current_revision().into(),
-        applier.auth().view().state().revision() > 1 || !applier.lessor().ids().is_empty(),
+        is_restored
+            || applier.auth().view().state().revision() > 1
+            || !applier.lessor().ids().is_empty(),
     );
     // The first entry of a leader is a normal one.
     let is_forced = (storage.log().iter())
@@ -331,10 +344,10 @@ fn found(identity: Identity, storage: &MemStorage, applier: &Applier) -> Found {
     }
 }
 
-fn knows_history(disk: &Disk, config: &Config) -> Result<bool, StartError> {
+fn known_history(disk: &Disk, config: &Config) -> Result<History, StartError> {
     let identity = read_identity(disk, &config.directory())
         .map_err(io("read the history file in", &config.member_dir()))?;
-    Ok(identity.is_some_and(|it| it.history != History::default()))
+    Ok(identity.map(|it| it.history).unwrap_or_default())
 }
 
 /// Refuses the database of etcd 3.6 if it lists a voter as a learner, or the reverse. That version counts its quorum by raft's
@@ -441,7 +454,7 @@ fn create(
             config,
             Found {
                 is_new: true,
-                ..found(identity, &storage, &applier)
+                ..found(identity, &storage, &applier, false)
             },
         )?,
         disk: disk.clone(),
@@ -571,7 +584,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         // etcd creates the log before the bootstrap entries. A member that has joined has none, whatever its flags say.
         if config.new_cluster
             && recovered.hard_state.term == Term::ZERO
-            && !knows_history(disk, config)?
+            && known_history(disk, config)? == History::default()
         {
             match incomplete_bootstrap(config, member_id, cluster_id)? {
                 Some(cluster) => {
@@ -614,27 +627,19 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         None
     };
     if record.index > LogIndex::ZERO || !cluster.members.is_empty() {
-        let snapshot = Snapshot {
-            metadata: Some(SnapshotMetadata {
-                conf_state: Some(cluster.conf_state()),
-                index: record.index,
-                term: record.term,
-            }),
-            ..Snapshot::default()
-        };
-        if record.index > LogIndex::ZERO {
-            storage
-                .apply_snapshot(snapshot)
-                .map_err(|error| StartError::Damaged(error.to_string()))?;
-        } else {
-            storage = MemStorage::with_conf_state(cluster.conf_state());
-        }
+        storage = log_after(&record, &cluster)?;
     }
     append(&mut storage, &recovered.entries)?;
     storage.set_hard_state(recovered.hard_state);
     correct_database(config, &engine, &stored, &cluster, progress.term)?;
     let applier = build_applier(config, &engine, member_id, cluster, progress)?;
-    let found = found(identity(cluster_id, member_id), &storage, &applier);
+    let restored = begins_with_restore(disk, config, &record)?;
+    let found = found(
+        identity(cluster_id, member_id),
+        &storage,
+        &applier,
+        restored,
+    );
     let history = open_history(disk, config, found)?;
     received::discard_others(&mut wal, &snaps, &record, &applier)?;
     if let Some(forged) = forged {
@@ -656,6 +661,26 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         restarted: true,
         remotes: Vec::new(),
     })
+}
+
+/// An empty log that continues after a snapshot, if there is one.
+fn log_after(record: &walpb::Snapshot, cluster: &Cluster) -> Result<MemStorage, StartError> {
+    if record.index == LogIndex::ZERO {
+        return Ok(MemStorage::with_conf_state(cluster.conf_state()));
+    }
+    let snapshot = Snapshot {
+        metadata: Some(SnapshotMetadata {
+            conf_state: Some(cluster.conf_state()),
+            index: record.index,
+            term: record.term,
+        }),
+        ..Snapshot::default()
+    };
+    let mut storage = MemStorage::new();
+    storage
+        .apply_snapshot(snapshot)
+        .map_err(|error| StartError::Damaged(error.to_string()))?;
+    Ok(storage)
 }
 
 /// Stores the members and the term that a database of etcd 3.4 or 3.5 can lack.
@@ -715,8 +740,8 @@ fn defragment_at_start(disk: &Disk, config: &Config, engine: Engine) -> Result<E
     }
     let options = config.database_options();
     match defrag::run_to_end(disk, &config.database(), &engine, options) {
-        // The member repairs the page while it runs.
-        Err(defrag::DefragError::Aborted(error)) if engine.db().damaged_pages() > 0 => {
+        // The file is as it was. The member repairs a damaged page while it runs.
+        Err(defrag::DefragError::Aborted(error)) => {
             tracing::warn!(error, "Skipping defragmentation");
             Ok(engine)
         }

@@ -5,6 +5,7 @@
 //! batches on its own serving thread, unless that needs the device.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_mvcc::{Changes, Error as StoreError, Event, History, Store};
@@ -21,6 +22,22 @@ use crate::channel::sync::{Arc, Mutex};
 
 /// Most events in one batch of history. A revision is never split, so a batch can be larger.
 const SLICE_EVENTS_MAX: usize = 1000;
+/// Most bytes of previous values that are loaded together. The smallest page cache holds them.
+const LOADED_BYTES_MAX: usize = 1 << 20;
+/// Time after which a stream gives a read of the device up. A watch has no deadline, and the other watchers of the stream wait too.
+const DEVICE_TIMEOUT: Duration = Duration::from_secs(5);
+
+async fn read_in_time<T: Send + 'static, R>(
+    read: impl Fn() -> T + Send + 'static,
+    reserve: impl FnOnce() -> R,
+) -> Result<T, WatchError> {
+    if let Some(result) = device_reads::from_cache(&read) {
+        return Ok(result);
+    }
+    let _reservation = reserve();
+    let result = tokio::time::timeout(DEVICE_TIMEOUT, device_reads::from_device(read)).await;
+    result.map_err(|_| WatchError::DiskStalled)
+}
 
 /// Where the events of a revision come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,6 +131,9 @@ pub enum WatchError {
     /// The member is stopping.
     #[error("server stopped")]
     Stopped,
+    /// A value is only on the device, which does not answer.
+    #[error("the disk of this member does not answer")]
+    DiskStalled,
     /// The history is unreadable.
     #[error("database damaged: {0}")]
     Damaged(String),
@@ -304,7 +324,7 @@ impl WatchStream {
                     budget.wait_for_room(Origin::History).await;
                     let bytes = budget.allowance(Origin::History).bytes;
                     let read = self.history_of(&plan, bytes);
-                    let history = device_reads::read(read, || budget.reserve(bytes)).await;
+                    let history = read_in_time(read, || budget.reserve(bytes)).await?;
                     self.catch_up(plan, history, budget.allowance(Origin::History))?
                 }
                 work => self.perform(work)?,
@@ -383,6 +403,32 @@ impl WatchStream {
             true => Step::Retry,
             false => Step::Deliver(deliveries),
         })
+    }
+
+    /// Loads the previous values that the first events of these deliveries need. One by one, each would take a turn of the thread.
+    ///
+    /// # Errors
+    /// [`WatchError::DiskStalled`].
+    pub async fn load_previous(&self, deliveries: &[Delivery]) -> Result<(), WatchError> {
+        let mut keys = Vec::new();
+        for delivery in deliveries {
+            if let Delivery::Events {
+                batch,
+                selection,
+                prev_kv: true,
+                ..
+            } = delivery
+            {
+                let events = batch
+                    .selected_events(selection)
+                    .filter(|it| !it.creates_key());
+                // A key may be a slice of its pair, which a hanging read must not keep in memory.
+                let wanted = events.map(|it| (it.kv.key.to_vec().into(), it.kv.mod_revision - 1));
+                keys.extend(wanted.take(SLICE_EVENTS_MAX - keys.len()));
+            }
+        }
+        let store = Arc::clone(&self.hub.0.store);
+        read_in_time(move || store.load_values(&keys, LOADED_BYTES_MAX), || ()).await
     }
 
     /// The previous value of an event; `None` if the key did not exist or the revision is compacted.

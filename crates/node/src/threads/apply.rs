@@ -73,6 +73,13 @@ impl ApplyThread {
     /// Runs until the queue is closed.
     pub fn run(mut self, mut stage: ApplyStage) {
         stage.set_hub(self.links.hub.clone());
+        for alarm in &self.alarms {
+            tracing::warn!(
+                alarm = alarm.alarm().as_str_name(),
+                from = %hex(alarm.member_id),
+                "an alarm from before this start refuses writes; remove its cause, then run etcdctl alarm disarm"
+            );
+        }
         let (mut batch, links) = (VecDeque::new(), self.links.clone());
         while self.links.apply.recv_batch(&mut batch, stage.deadline()) == QueueState::Open {
             if let Err(reason) = self.take(&mut stage, &links, &mut batch) {

@@ -157,10 +157,10 @@ impl RaftThread {
 
     /// Logs the beginning of a stall.
     fn note_stall(&mut self, now: Instant) {
-        let stalled = self.stage.is_disk_stalled();
+        let stalled = self.stage.is_disk_stalled() || self.stage.is_database_stalled();
         if stalled && !self.stalled_before && self.stage.is_database_stalled() {
             tracing::warn!(
-                "the disk of the database does not answer; this member takes no entries until it can apply them"
+                "the disk of the database does not answer; the calls of this member wait for it"
             );
         } else if stalled && !self.stalled_before {
             tracing::warn!(

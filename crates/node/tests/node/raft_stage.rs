@@ -251,16 +251,16 @@ fn a_failed_transfer_does_not_let_the_leader_with_the_only_copy_be_removed() {
 }
 
 #[test]
-fn each_transfer_holds_64_mib_of_forwarded_proposals() {
+fn each_transfer_holds_forwarded_proposals_up_to_the_share_of_the_log() {
     let mut stage = transferring();
     let large = Entry {
-        data: vec![0; 1 << 20].into(),
+        data: vec![0; 1 << 17].into(),
         ..Entry::default()
     };
     for _ in 0..2 {
         stage.step(std::iter::repeat_n(large.clone(), 70).map(forward));
         let next = Input::TransferLeader(MemberId(2));
-        assert_eq!(fail_transfer(&mut stage, next).len(), 64);
+        assert_eq!(fail_transfer(&mut stage, next).len(), 8);
     }
 }
 

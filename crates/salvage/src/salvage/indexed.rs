@@ -33,13 +33,7 @@ struct Missing {
 }
 
 impl Missing {
-    fn of(
-        Summary {
-            key,
-            version,
-            lease,
-        }: Summary<'_>,
-    ) -> Self {
+    fn of(Summary { key, version }: Summary<'_>) -> Self {
         // A deletion stores only its key. The mark of a raised revision stores nothing.
         let mod_revision = if version.tombstone || key.is_empty() {
             0
@@ -52,7 +46,7 @@ impl Missing {
             mod_revision,
             version: version.version,
             value: Bytes::new(),
-            lease,
+            lease: version.lease,
         };
         Missing { version, pair }
     }

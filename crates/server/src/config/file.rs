@@ -1,7 +1,7 @@
 //! `--config-file`: the keys of the file, the types of their values, and the flag that each sets.
 //!
 //! Keys are the names of the flags in the common table; this module lists those that differ or are missing in files.
-//! Durations are integers in nanoseconds, lists of URLs are one string, and unknown keys are ignored. Error messages
+//! Durations have a unit or are nanoseconds, lists of URLs are one string, and unknown keys are ignored. Error messages
 //! are those of Go's YAML and JSON decoders, followed by the line and the cause.
 
 use ferrite_cli::go_text;
@@ -570,7 +570,7 @@ enum ValueType {
     Bool,
     /// An integer within these bounds, and the name of its type in Go.
     Number(i128, i128, &'static str),
-    Nanoseconds,
+    Duration,
     Texts,
 }
 
@@ -579,7 +579,7 @@ impl ValueType {
         match flag.kind {
             _ if list => ValueType::Texts,
             Kind::Bool => ValueType::Bool,
-            Kind::Duration => ValueType::Nanoseconds,
+            Kind::Duration => ValueType::Duration,
             Kind::Urls => ValueType::Urls,
             Kind::Gates => ValueType::Gates,
             Kind::Signed => {
@@ -616,7 +616,7 @@ impl ValueType {
             ValueType::Number(min, max, _) => {
                 &format!("a whole number from {min} to {max}, without quotes or a unit")
             }
-            ValueType::Nanoseconds => "a number of nanoseconds, such as 5000000000 for 5s",
+            ValueType::Duration => "a duration such as 5s, or a number of nanoseconds",
             ValueType::Texts => "a list of texts such as [a, b]",
         };
         format!("expected {expected}")
@@ -631,7 +631,7 @@ impl ValueType {
             | ValueType::Hosts => "string",
             ValueType::Bool => "bool",
             ValueType::Number(_, _, name) => name,
-            ValueType::Nanoseconds => "time.Duration",
+            ValueType::Duration => "time.Duration",
             ValueType::Texts => "[]string",
         }
     }
@@ -709,8 +709,11 @@ fn flag_value(
         (ValueType::Number(min, max, _), Yaml::Int(value)) if (min..=max).contains(&value) => {
             value.to_string()
         }
-        (ValueType::Nanoseconds, Yaml::Int(value)) if i64::try_from(*value).is_ok() => {
+        (ValueType::Duration, Yaml::Int(value)) if i64::try_from(*value).is_ok() => {
             format!("{value}ns")
+        }
+        (ValueType::Duration, Yaml::Text(text)) if go_text::parse_duration(text).is_ok() => {
+            text.clone()
         }
         // An empty list leaves the flag at its default; a list with an empty string does not.
         (ValueType::Texts, Yaml::List(list)) if list.is_empty() => return Ok(None),
@@ -738,6 +741,14 @@ mod tests {
 
     fn settings(text: &str) -> Result<Vec<(&'static str, String)>, FileError> {
         super::settings(&yaml::parse(text).map_err(invalid_yaml)?).map_err(|mistake| mistake.error)
+    }
+
+    #[test]
+    fn a_duration_has_a_unit_or_is_in_nanoseconds() {
+        for (written, expected) in [("40s", "40s"), ("'1m30s'", "1m30s"), ("40", "40ns")] {
+            let found = settings(&format!("grpc-keepalive-timeout: {written}")).expect("a setting");
+            assert!(found.contains(&("grpc-keepalive-timeout", expected.to_owned())));
+        }
     }
 
     #[test]
@@ -948,7 +959,7 @@ auto-compaction-retention: 5m
                 "string into Go struct field configYAML.Config.log-outputs of type []string",
             ),
             (
-                "corrupt-check-time: 10m",
+                "corrupt-check-time: 10 min",
                 "string into Go struct field configYAML.Config.corrupt-check-time of type time.Duration",
             ),
             (
@@ -1071,7 +1082,7 @@ auto-compaction-retention: 5m
             ("socket-options:\n  Reuse-Port: 1\nreuse-port: 1", 2, "true"),
             ("a: &a\n  reuse-port: 1\nsocket-options: *a", 2, "true"),
             ("name: a\nname: 007\n", 2, "quotes"),
-            ("\nexperimental-corrupt-check-time: 5m", 2, "nanoseconds"),
+            ("\nexperimental-corrupt-check-time: 5min", 2, "nanoseconds"),
             ("\nlisten-client-urls: a", 2, "http://"),
             ("name: a\n\0max-wals: 1", 2, "UTF-8"),
         ] {

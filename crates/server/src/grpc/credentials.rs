@@ -26,6 +26,9 @@ const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXY
 /// core, a longer queue would outlast its callers.
 const HASH_QUEUE_MAX: usize = 1_024;
 
+/// Time after a restart in which a stream may still arrive that its client has opened before. gRPC has reconnected several times by then.
+const RECONNECT_TIME: std::time::Duration = std::time::Duration::from_secs(10);
+
 /// The credentials and deadline of a call.
 #[derive(Debug, Clone, Default)]
 pub struct Caller {
@@ -106,6 +109,7 @@ impl Caller {
 /// Authenticates callers. The whole server shares one.
 pub struct Authenticator {
     tokens: Arc<TokenProvider>,
+    started: Instant,
     bcrypt_cost: u32,
     /// Limits how many passwords are hashed at a time.
     hashing: Arc<Semaphore>,
@@ -142,6 +146,7 @@ impl Authenticator {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Authenticator {
             tokens,
+            started: Instant::now(),
             bcrypt_cost,
             hashing: Arc::new(Semaphore::new((cores / 2).max(1))),
             hash_queue: Arc::new(Semaphore::new(HASH_QUEUE_MAX)),
@@ -175,6 +180,14 @@ impl Authenticator {
             username: name.0.to_string(),
             revision: auth.revision(),
         }))
+    }
+
+    /// Whether the caller has an unknown simple token, just after a restart has made this member forget them.
+    pub async fn has_just_forgotten(&self, node: &Node, caller: &Caller) -> bool {
+        node.restarted()
+            && matches!(*self.tokens, TokenProvider::Simple)
+            && self.started.elapsed() < RECONNECT_TIME
+            && self.auth_info(node, caller).await.err() == Some(refused(AuthError::InvalidToken))
     }
 
     /// Returns a random prefix for the next simple token; empty for other token types.

@@ -30,7 +30,9 @@ pub fn watch_ended(error: &WatchError) -> Status {
     match error {
         WatchError::Stopped => status(&Error::Stopped),
         // Clients then try another member.
-        WatchError::Damaged(_) => Status::new(Code::Unavailable, format!("etcdserver: {error}")),
+        WatchError::Damaged(_) | WatchError::DiskStalled => {
+            Status::new(Code::Unavailable, format!("etcdserver: {error}"))
+        }
     }
 }
 

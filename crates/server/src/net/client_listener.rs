@@ -450,7 +450,7 @@ async fn serve_connection<H: RequestHandler>(
             // On such a connection, etcd runs gRPC on Go's HTTP server, which enforces no keepalive policy. Do the same.
             let min = (!serves_http).then_some(limits.keepalive_min_time);
             let writes = GatheredWrites::new(stream);
-            let stream = KeepaliveStream::new(writes.clone(), min, &slot.activity);
+            let stream = KeepaliveStream::new(writes.clone(), min);
             let stream = SmallFrames::new(AuthorityRewrite::new(stream));
             let mut calls = ConnectionCalls::default();
             let mut builder = http2::builder(limits, calls.executor());

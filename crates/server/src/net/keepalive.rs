@@ -24,8 +24,6 @@ use crate::net::frames::{DATA, FrameHeader, FrameTracker, HEADERS};
 
 /// Number of early pings that are tolerated; the same as in gRPC.
 const STRIKES_MAX: u32 = 2;
-/// Minimum time between a client's pings while no call is open: two hours, as in gRPC.
-const IDLE_MIN_TIME: Duration = Duration::from_secs(2 * 3600);
 /// Time limit for delivering GOAWAY. Input is discarded meanwhile, because closing a socket with unread bytes resets
 /// it and loses the frame.
 const GOAWAY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -130,18 +128,13 @@ impl Strikes {
     }
 
     /// Records a ping. Returns `true` if there were too many early ones.
-    fn ping(&mut self, activity: &Activity, now: Instant) -> bool {
+    fn ping(&mut self, now: Instant) -> bool {
         let last = self.last.replace(now);
         if std::mem::take(&mut self.response_since_ping) {
             self.count = 0;
             return false;
         }
-        let min = if activity.calls() == 0 {
-            IDLE_MIN_TIME
-        } else {
-            self.min
-        };
-        if last.is_some_and(|last| now.saturating_duration_since(last) < min) {
+        if last.is_some_and(|last| now.saturating_duration_since(last) < self.min) {
             self.count += 1;
         }
         self.count > STRIKES_MAX
@@ -158,7 +151,6 @@ struct PendingGoAway {
 }
 
 struct KeepalivePolicy {
-    activity: Arc<Activity>,
     strikes: Strikes,
     incoming: FrameTracker,
     outgoing: FrameTracker,
@@ -170,7 +162,6 @@ impl KeepalivePolicy {
     /// Parses incoming frames. Returns `true` if the client pinged too often.
     fn inspect_incoming(&mut self, bytes: &[u8]) -> bool {
         let KeepalivePolicy {
-            activity,
             strikes,
             incoming,
             newest_stream,
@@ -190,7 +181,7 @@ impl KeepalivePolicy {
                     *newest_stream = stream.max(*newest_stream);
                 } else if kind == PING && flags & ACK == 0 {
                     let now = *now.get_or_insert_with(Instant::now);
-                    enough |= strikes.ping(activity, now);
+                    enough |= strikes.ping(now);
                 }
             },
         );
@@ -227,12 +218,11 @@ pub struct KeepaliveStream<S> {
 }
 
 impl<S> KeepaliveStream<S> {
-    /// Wraps a new connection. `min` is the minimum time between two pings while calls are open; `None` disables the
+    /// Wraps a new connection. `min` is the minimum time between two pings; `None` disables the
     /// policy.
-    pub fn new(inner: S, min: Option<Duration>, activity: &Arc<Activity>) -> Self {
+    pub fn new(inner: S, min: Option<Duration>) -> Self {
         let watch = min.map(|min| {
             Box::new(KeepalivePolicy {
-                activity: Arc::clone(activity),
                 strikes: Strikes {
                     min,
                     last: None,
@@ -429,7 +419,6 @@ mod tests {
     #[test]
     fn ping_strikes_are_counted_as_in_grpc() {
         let start = Instant::now();
-        let activity = Arc::new(Activity::new(start));
         let min = Duration::from_secs(5);
         let after = |seconds| start + Duration::from_secs(seconds);
         let fresh = || Strikes {
@@ -438,24 +427,17 @@ mod tests {
             count: 0,
             response_since_ping: false,
         };
-        // Without an open call, the second, third and fourth pings are too early.
-        let mut idle = fresh();
-        let pings = [0, 60, 120, 180].map(|at| idle.ping(&activity, after(at)));
-        assert_eq!(pings, [false, false, false, true]);
-        // With an open call, pings at the minimum interval are always allowed.
-        let call = activity.begin(start);
         let mut busy = fresh();
-        assert!((0..100).all(|n| !busy.ping(&activity, after(5 * n))));
+        assert!((0..100).all(|n| !busy.ping(after(5 * n))));
         let mut hasty = fresh();
-        let pings = [0, 4, 8, 12].map(|at| hasty.ping(&activity, after(at)));
+        let pings = [0, 4, 8, 12].map(|at| hasty.ping(after(at)));
         assert_eq!(pings, [false, false, false, true]);
-        // A frame of a response since the last ping clears the strikes, also after the call has ended.
-        drop(call);
+        // A frame of a response since the last ping clears the strikes.
         for (kind, clears) in [(HEADERS, true), (DATA, true), (PING, false)] {
             let mut response_since_ping = fresh();
             let kept = (0..100).all(|at| {
                 response_since_ping.wrote(kind);
-                !response_since_ping.ping(&activity, after(at))
+                !response_since_ping.ping(after(at))
             });
             assert_eq!(kept, clears, "frames of type {kind}");
         }
@@ -469,9 +451,8 @@ mod tests {
         tokio::io::DuplexStream,
     ) {
         let (local, client) = tokio::io::duplex(bytes);
-        let activity = Arc::new(Activity::new(Instant::now()));
         let min = Some(Duration::from_secs(5));
-        (KeepaliveStream::new(local, min, &activity), client)
+        (KeepaliveStream::new(local, min), client)
     }
 
     #[tokio::test]

@@ -346,10 +346,12 @@ async fn stop_member(
     let (peer_urls, client_urls) = (&config.node.peer_urls, &config.node.client_urls);
     tracing::info!(name, "data-dir" = %folder, "advertise-peer-urls" = ?peer_urls, "advertise-client-urls" = ?client_urls, "closing etcd server");
     node.transfer_leadership_on_shutdown().await;
+    servers.iter().flatten().for_each(ClientServer::begin_stop);
+    // Open watch streams would delay the end of their connections.
+    node.watch_hub().close();
+    finish_writes(node).await;
     let stopping = node.clone();
     let stopped = tokio::task::spawn_blocking(move || {
-        // Open watch streams would delay the end of their connections.
-        stopping.watch_hub().close();
         servers.into_iter().flatten().for_each(ClientServer::stop);
         if let Some(tracer) = tracer {
             tracer.stop();
@@ -364,6 +366,17 @@ async fn stop_member(
         task.abort();
     }
     tracing::info!(name, "data-dir" = %folder, "advertise-peer-urls" = ?peer_urls, "advertise-client-urls" = ?client_urls, "closed etcd server");
+}
+
+/// Waits for the writes in progress while they can succeed. A client repeats a read that is cut off, but not a write.
+async fn finish_writes(node: &Node) {
+    let config = node.config();
+    let finished = async {
+        while node.has_open_writes() && node.status().leader() != ferrite_proto::MemberId::NONE {
+            tokio::time::sleep(config.tick).await;
+        }
+    };
+    let _timed_out = tokio::time::timeout(config.request_timeout(), finished).await;
 }
 
 /// Looks up the members in DNS, if configured. This only happens before the member's data exists. Returns the TLS

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use ferrite_net::{Socket, http1};
 use ferrite_proxy::services::{RECEIVE_MAX, Services};
 use ferrite_tls::ServerTls;
-use http_body_util::{BodyExt as _, Full};
+use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -31,7 +31,7 @@ use crate::net::authority_rewrite::AuthorityRewrite;
 use crate::net::client_listener::{CountGuard, HEADER_TIMEOUT, ThreadLoad};
 use crate::net::connection::{Established, Protocol, establish};
 use crate::net::http2;
-use crate::net::keepalive::{Activity, KeepaliveStream};
+use crate::net::keepalive::KeepaliveStream;
 use crate::net::listeners::{Traffic, TransportSecurity};
 use crate::net::small_frames::SmallFrames;
 use crate::telemetry::call::{CountedRequestBody, CountedResponseBody, ObservedCall};
@@ -152,22 +152,15 @@ async fn connection(
             http.serve_client(stream, service).await
         }
         Protocol::Http2 => {
-            let activity = Arc::new(Activity::new(Instant::now()));
             let min = Some(server.calls.keepalive_min_time);
-            let stream = AuthorityRewrite::new(KeepaliveStream::new(stream, min, &activity));
+            let stream = AuthorityRewrite::new(KeepaliveStream::new(stream, min));
             let stream = SmallFrames::new(stream);
             let builder = http2::builder(server.calls, TokioExecutor::new());
             let service = service_fn(move |request: Request<Incoming>| {
                 let (server, remote) = (Arc::clone(&server), Arc::clone(&remote));
-                let call = activity.begin(Instant::now());
                 async move {
                     let answer = server.call(request, traffic, encrypted, &remote).await;
-                    // The body owns the guard, because the call is open until its response is sent.
-                    let keep_open = move |error| {
-                        let _open = &call;
-                        error
-                    };
-                    Ok::<_, Infallible>(answer.map(|body| body.map_err(keep_open)))
+                    Ok::<_, Infallible>(answer)
                 }
             });
             builder

@@ -10,6 +10,9 @@ pub enum Blocker {
     /// The cluster does not respond.
     #[error("{0}")]
     ClusterUnreachable(String),
+    /// No endpoint can be connected with these flags.
+    #[error("{0}; check the scheme of --endpoints, and --cacert, --cert and --key")]
+    Misconfigured(String),
     /// A member does not respond.
     #[error(
         "member {who} does not answer: {why}. --endpoints must name every member, and every member must be up"
@@ -99,6 +102,7 @@ impl Blocker {
                     why: PeerPortError { lasting: true, .. },
                     ..
                 }
+                | Self::Misconfigured(_)
                 | Self::NoSuchMember(_)
                 | Self::Witness(_)
                 | Self::FalseWitness(_)

@@ -20,12 +20,7 @@ const LAG_MAX: u64 = 5_000;
 
 /// Checks the conditions that must hold before and after every step.
 pub fn health(observed: &ClusterStatus) -> Vec<Blocker> {
-    let mut reasons: Vec<Blocker> = observed
-        .error
-        .iter()
-        .cloned()
-        .map(Blocker::ClusterUnreachable)
-        .collect();
+    let mut reasons = Vec::from_iter(observed.error.clone());
     reasons.extend(
         observed
             .foreign_endpoints
@@ -260,6 +255,7 @@ mod tests {
             id,
             name: format!("m{id}"),
             learner: false,
+            peer_urls: Vec::new(),
             endpoint: String::new(),
             answer: Ok(Answer {
                 status: pb::StatusResponse {

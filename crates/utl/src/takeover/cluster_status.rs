@@ -5,7 +5,7 @@ use std::time::Duration;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_client::status::{is_witness, plain_name};
 use ferrite_client::status_reader::{find, read_all};
-use ferrite_client::{Client, Config, describe, pb};
+use ferrite_client::{Client, Config, connect_errors, describe, is_misconfigured, pb};
 use ferrite_membership::Version;
 
 use super::blocker::Blocker;
@@ -37,6 +37,8 @@ pub struct MemberStatus {
     pub learner: bool,
     /// Its client endpoint; empty if no endpoint responds as this member.
     pub endpoint: String,
+    /// Its peer URLs.
+    pub peer_urls: Vec<String>,
     /// The member's response, or why there is none.
     pub answer: Result<Answer, String>,
 }
@@ -101,7 +103,7 @@ pub struct ClusterStatus {
     /// Active alarms.
     pub alarms: Vec<String>,
     /// Why the member list is unavailable.
-    pub error: Option<String>,
+    pub error: Option<Blocker>,
     /// Endpoints that belong to another cluster or to no member.
     pub foreign_endpoints: Vec<String>,
 }
@@ -124,7 +126,10 @@ impl Cluster {
     /// A certificate file cannot be read.
     pub fn of(values: &ParsedFlags) -> Result<Self, Failure> {
         let bad = |message: String| Failure::new(BAD_ARGS, message);
-        let base = client_config(values, ANSWER)?;
+        let base = Config {
+            detect_misconfiguration: true,
+            ..client_config(values, ANSWER)?
+        };
         let peers = PeerClient::of(values)?;
         let user = match values.text("user") {
             user if user.is_empty() => None,
@@ -187,13 +192,31 @@ impl Cluster {
         client.status().await.map_err(|status| describe(&status))
     }
 
+    /// Adds to a failure of all endpoints why they cannot be connected.
+    async fn explain(&self, trouble: String) -> Blocker {
+        let config = Config {
+            endpoints: self.endpoints.clone(),
+            call_timeout: Some(ANSWER / 2),
+            ..self.base.clone()
+        };
+        let failure = async { Client::new(config).ok()?.status().await.err() };
+        let Some(status) = failure.await else {
+            return Blocker::ClusterUnreachable(trouble);
+        };
+        let causes = Vec::from_iter(connect_errors(&status).iter().map(ToString::to_string));
+        match is_misconfigured(&status) {
+            true => Blocker::Misconfigured(causes.join("; ")),
+            false => Blocker::ClusterUnreachable([vec![trouble], causes].concat().join("; ")),
+        }
+    }
+
     /// Queries all members.
     pub async fn inspect(&self) -> ClusterStatus {
         let mut observed = ClusterStatus::default();
         let list = match self.list().await {
             Ok(list) => list,
             Err(trouble) => {
-                observed.error = Some(trouble);
+                observed.error = Some(self.explain(trouble).await);
                 return observed;
             }
         };
@@ -242,13 +265,14 @@ impl Cluster {
                 id: member.id,
                 name: member.name,
                 learner: member.is_learner,
+                peer_urls: member.peer_urls,
                 endpoint,
                 answer,
             });
         }
         match self.alarms().await {
             Ok(alarms) => observed.alarms = alarms,
-            Err(trouble) => observed.error = Some(trouble),
+            Err(trouble) => observed.error = Some(Blocker::ClusterUnreachable(trouble)),
         }
         observed
     }
@@ -303,7 +327,7 @@ impl Cluster {
             let mut found: Vec<(String, Hash)> = Vec::new();
             let mut silent = None;
             for member in &observed.members {
-                match self.hash(&member.endpoint, revision).await {
+                match self.hash(member, revision).await {
                     Ok(hash) => found.push((member.title(), hash)),
                     Err(why) => silent = Some((member.title(), why)),
                 }
@@ -354,8 +378,23 @@ impl Cluster {
         lowest
     }
 
-    async fn hash(&self, endpoint: &str, revision: i64) -> Result<Hash, String> {
-        let client = self.client(&[endpoint.to_owned()]).await?;
+    async fn hash(&self, member: &MemberStatus, revision: i64) -> Result<Hash, String> {
+        // A learner refuses `HashKV` on its client port.
+        if let (true, Ok(answer)) = (member.learner, &member.answer) {
+            let asked = self.peers.hash(
+                &member.peer_urls,
+                answer.header().cluster_id,
+                revision,
+                ANSWER,
+            );
+            let (hash, compacted) = asked.await?;
+            return Ok(Hash {
+                revision,
+                hash,
+                compacted,
+            });
+        }
+        let client = self.client(std::slice::from_ref(&member.endpoint)).await?;
         let request = pb::HashKvRequest { revision };
         let answer = client.maintenance().hash_kv(request).await;
         let answer = answer.map_err(|status| describe(&status))?.into_inner();

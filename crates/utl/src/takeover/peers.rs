@@ -9,7 +9,8 @@ use ferrite_cli::flags::ParsedFlags;
 use ferrite_client::Config;
 use ferrite_client::flags::tls_info;
 use ferrite_client::tls::{ClientTls, TlsError, TlsInfo};
-use ferrite_membership::Version;
+use ferrite_membership::{ClusterId, Version};
+use ferrite_node::background::corruption::ask_hash;
 use ferrite_peer::{
     BoxFuture, Connector, Dialed, Dialer, FetchError, PeerUrl, PlainConnector, get_json,
 };
@@ -117,6 +118,40 @@ impl PeerClient {
             Err(FetchError::Status { status, .. }) if status == 404 => None,
             other => Some(other.map(|(ids, _)| ids).unwrap_or_default()),
         }
+    }
+
+    /// Requests the hash of a member at a revision, and its compacted revision.
+    ///
+    /// # Errors
+    /// Why the member does not respond.
+    pub async fn hash(
+        &self,
+        urls: &[String],
+        cluster_id: u64,
+        revision: i64,
+        limit: Duration,
+    ) -> Result<(u32, i64), String> {
+        let mut why = "it has no peer URL".to_owned();
+        for url in urls {
+            match ask_hash(
+                &self.dialer,
+                url,
+                ClusterId(cluster_id),
+                revision.into(),
+                limit,
+            )
+            .await
+            {
+                Ok(found) => return Ok((found.hash, found.compact_revision)),
+                Err(error) => {
+                    why = format!(
+                        "the hash of a learner is read at {url}: {error} ({})",
+                        self.used
+                    )
+                }
+            }
+        }
+        Err(why)
     }
 
     /// Requests the versions that a member reports to other members.

@@ -19,4 +19,5 @@ mod shares;
 mod stores;
 mod time_formats;
 mod tool;
+mod two_clusters;
 mod undo;

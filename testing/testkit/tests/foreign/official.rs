@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ferrite_testkit::{
-    CertParams, Pki, Ports, TestProcess, ferrite_program, lock_file, oracle, run,
+    CertParams, Cluster, Pki, Ports, TestProcess, ferrite_program, lock_file, oracle, run,
 };
 use tempfile::TempDir;
 
@@ -50,6 +50,59 @@ async fn jetcd_works_in_plain_text() {
 #[ignore = "needs ETCD_ORACLE_DIR, FERRITE_CLIENTS_DIR/jetcd-client"]
 async fn jetcd_works_over_tls() {
     passes("jetcd-client", Transport::Tls, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs FERRITE_CLIENTS_DIR/go-client"]
+async fn a_rolling_restart_fails_no_call_of_the_go_client() {
+    restart_beside_calls(Transport::Plain, Duration::ZERO).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs FERRITE_CLIENTS_DIR/go-client"]
+async fn a_rolling_restart_fails_no_call_of_the_go_client_over_tls_on_slow_disks() {
+    restart_beside_calls(Transport::Tls, Duration::from_millis(100)).await;
+}
+
+async fn restart_beside_calls(transport: Transport, sync_time: Duration) {
+    let dir = TempDir::new().expect("a temporary directory");
+    let builder = Cluster::builder().members(3).election_ms(2_000);
+    let mut builder = builder
+        .sync_time(sync_time)
+        .extra_args(&["--bcrypt-cost=4"]);
+    let mut arguments = Vec::from(["-only=rolling_restart", "-timeout=5m"].map(str::to_owned));
+    if transport == Transport::Tls {
+        let pki = Pki::new(dir.path(), "ca");
+        let server = pki.issue("server", &CertParams::hosts(&["127.0.0.1"]));
+        builder = builder.encrypted_clients(pki.client(None)).extra_args(&[
+            &format!("--cert-file={}", server.cert),
+            &format!("--key-file={}", server.key),
+        ]);
+        arguments.push(format!("-cacert={}", pki.ca()));
+    }
+    let cluster = builder.start().await;
+    let addresses = Vec::from_iter(cluster.members().iter().map(|it| it.address()));
+    arguments.push(format!("-endpoints={}", addresses.join(",")));
+    let log = dir.path().join("client.log");
+    let calls = TestProcess::start(
+        &client("go-client"),
+        &arguments,
+        &[],
+        &log,
+        "all calls have begun",
+    )
+    .await;
+    for member in cluster.members().iter().cycle().take(9) {
+        member.terminate().await;
+        member.start();
+        member.await_log("ready to serve client requests").await;
+    }
+    let status = calls.terminate().await;
+    assert!(
+        status.success(),
+        "{}",
+        std::fs::read_to_string(log).unwrap_or_default()
+    );
 }
 
 async fn passes(name: &str, transport: Transport, proxied: bool) {

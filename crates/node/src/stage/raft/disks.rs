@@ -119,7 +119,7 @@ impl<R> RaftStage<R> {
     }
 
     /// For a leader: the report of a follower that it hears.
-    fn report_of(&self, id: MemberId) -> Option<Report> {
+    pub(super) fn report_of(&self, id: MemberId) -> Option<Report> {
         (self.disks.reports.get(&id).map(|it| it.0)).filter(|_| self.is_heard(id))
     }
 

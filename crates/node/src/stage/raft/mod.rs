@@ -7,6 +7,7 @@
 mod addresses;
 mod catch_up;
 mod changes;
+mod database;
 mod disks;
 mod early_votes;
 mod leadership;
@@ -44,6 +45,7 @@ use crate::state::status::Leadership;
 use catch_up::CatchUp;
 pub use catch_up::CatchUpLimits;
 use changes::LoggedChanges;
+use database::Databases;
 use disks::Disks;
 use early_votes::EarlyVotes;
 use priority::Priorities;
@@ -299,6 +301,7 @@ pub struct RaftStage<R> {
     addresses: Option<Addresses>,
     priorities: Priorities,
     disks: Disks,
+    databases: Databases,
     unstored: Unstored,
     witnesses: Witnesses,
     catch_up: CatchUp,
@@ -324,6 +327,7 @@ impl<R> RaftStage<R> {
             disks: Disks::new(params.election_ticks),
             params,
             last_hard_state: hard_state,
+            databases: Databases::default(),
             unstored: Unstored::default(),
             addresses: None,
             priorities: Priorities::default(),
@@ -474,6 +478,7 @@ impl<R> RaftStage<R> {
                 ));
             }
             Input::Peer(message) => {
+                self.note_database(&message);
                 if self.note_witness(&message)
                     && self.note_report(&message, effects)
                     && self.note_priority(&message)
@@ -552,7 +557,7 @@ impl<R> RaftStage<R> {
                 self.raw.report_snapshot(id, status);
                 self.catch_up.end_transfer(id);
             }
-            Input::DatabaseBusy(applied) => self.unstored.busy_at = Some(applied),
+            Input::DatabaseBusy(applied) => self.databases.busy_at = Some(applied),
             Input::Tick => self.tick(effects),
             Input::AdvanceTicks(ticks) => {
                 for _ in 0..ticks {
@@ -682,6 +687,7 @@ impl<R> RaftStage<R> {
             if !self.add_report(&mut message) {
                 continue;
             }
+            self.state_database(&mut message);
             self.limit_receipt(&mut message);
             self.early_votes.mark(&mut message);
             self.state_priority(&mut message);

@@ -7,16 +7,12 @@ use prost::Message as _;
 
 use super::changes::is_change;
 use super::{Effects, Input, Proposal, RaftStage};
-use crate::pacing::constants::WINDOW_BYTES;
 use crate::pacing::fair_queue::cost;
 
 /// Most proposals held back while there is no leader. Beyond this the oldest is dropped, and its client times out.
 const HELD_PROPOSALS_MAX: usize = 5_000;
 /// Most membership changes held back while there is no leader. Further ones are refused.
 const HELD_CHANGES_MAX: usize = 64;
-/// Highest cost of the forwarded proposals held back during a transfer of leadership: the windows of four followers.
-/// If the transfer fails, the clients of further ones time out.
-const HELD_FORWARDED_BYTES_MAX: u64 = 4 * WINDOW_BYTES;
 /// Most bytes of proposals in one raft message. etcd uses the same limit for one append.
 const PROPOSAL_BATCH_BYTES_MAX: usize = 1 << 20;
 
@@ -74,8 +70,9 @@ impl<R> RaftStage<R> {
             && pending <= status.hard_state.commit
     }
 
+    /// Holds as much as the log's share of memory. If the transfer fails, the clients of further proposals time out.
     fn hold_forwarded(&mut self, message: Message) {
-        if self.held_forwarded_cost < HELD_FORWARDED_BYTES_MAX {
+        if self.held_forwarded_cost < self.params.log_bytes_max {
             self.held_forwarded_cost += cost(message.encoded_len());
             self.held_forwarded.push(message);
         }

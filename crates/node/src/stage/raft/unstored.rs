@@ -2,15 +2,11 @@
 //!
 //! A committed entry is on a quorum of disks, so a member applies it without waiting for its own. The entries that wait for the disk
 //! stay in memory. When they fill their share, the member sends no receipts, and while its disk is stalled it takes no appends.
-//!
-//! The apply stage can wait for the disk of the database, while the log is sound. The member then acts as if its log were stalled and that
-//! share were full. So it hands over and sends its clients away by the same rules, and only if the others go on without it.
 
 use ferrite_proto::LogIndex;
 use ferrite_proto::raftpb::{Entry, Message, MessageType};
 
 use super::{Effects, PersistJob, RaftStage};
-use crate::pacing::constants::DATABASE_STALL_TIMEOUTS;
 use crate::state::status::DiskState;
 
 /// What waits for the disk of this member.
@@ -23,11 +19,6 @@ pub(super) struct Unstored {
     /// A committed index that this member has neither applied nor stored, and for how many ticks.
     lag: Option<(LogIndex, usize)>,
     is_behind: bool,
-    /// The applied index that was reported for the next tick, if the database is busy.
-    pub(super) busy_at: Option<LogIndex>,
-    /// The index at which the apply stage has waited for the database, and for how many ticks.
-    database_wait: Option<(LogIndex, usize)>,
-    is_database_stalled: bool,
 }
 
 /// The core keeps a second copy of each entry, which shares its data. A job has room for four responses.
@@ -53,32 +44,7 @@ impl<R> RaftStage<R> {
     }
 
     pub(super) fn has_room_ahead(&self) -> bool {
-        self.unstored.bytes < self.params.log_bytes_max && !self.is_database_stalled()
-    }
-
-    /// Whether the member takes no entries, because it cannot apply them.
-    pub fn is_database_stalled(&self) -> bool {
-        self.unstored.is_database_stalled
-    }
-
-    pub(super) fn tick_database(&mut self) {
-        let (state, committed) = (&mut self.unstored, self.leadership.committed);
-        let applied = state.busy_at.take().filter(|it| *it < committed);
-        let ticks = match state.database_wait {
-            Some((index, ticks)) if Some(index) == applied => ticks + 1,
-            _ => 0,
-        };
-        state.database_wait = applied.map(|index| (index, ticks));
-        let fills_share = || {
-            let newest = self.raw.storage().log().iter().rev();
-            let waiting = newest.take_while(|it| Some(it.index) > applied);
-            waiting.map(|it| it.data.len() as u64).sum::<u64>() >= self.params.log_bytes_max
-        };
-        let timeouts = ticks / self.params.election_ticks;
-        state.is_database_stalled =
-            timeouts >= DATABASE_STALL_TIMEOUTS || (timeouts > 0 && fills_share());
-        let held_ticks = if state.is_database_stalled { ticks } else { 0 };
-        self.disks.own.writes.set_held_ticks(held_ticks);
+        self.unstored.bytes < self.params.log_bytes_max && !self.refuses_entries()
     }
 
     /// The index up to which the disk has the log.
@@ -91,7 +57,8 @@ impl<R> RaftStage<R> {
 
     /// Sees each message of another member. Returns whether raft may handle it. To the leader, a refused append is lost on the way.
     pub(super) fn note_append(&mut self, message: &Message) -> bool {
-        let is_stalled_append = message.msg_type() == MessageType::MsgApp && self.is_disk_stalled();
+        let is_stalled_append = message.msg_type() == MessageType::MsgApp
+            && (self.is_disk_stalled() || self.refuses_entries());
         let committed = match message.msg_type() {
             MessageType::MsgReadIndexResp
                 if message.index > self.raw.last_index() || self.is_disk_stalled() =>
@@ -117,7 +84,10 @@ impl<R> RaftStage<R> {
     /// A member with a stalled disk is behind when it has lacked a committed entry for an election timeout, and until it has that entry.
     /// A quorum has stored every committed entry, so a quorum is never behind.
     pub(super) fn tick_unstored(&mut self, effects: &mut Effects<R>) {
-        let (status, is_stalled) = (self.raw.basic_status(), self.is_disk_stalled());
+        let (status, is_stalled) = (
+            self.raw.basic_status(),
+            self.is_disk_stalled() || self.refuses_entries(),
+        );
         let reached = status.applied.max(self.stored_index());
         // Without a leader, no other member serves its clients better.
         let has_leader = self.knows_leader();
@@ -145,7 +115,7 @@ impl<R> RaftStage<R> {
 
     pub(super) fn disk_state(&self, committed: LogIndex) -> DiskState {
         match self.is_disk_stalled() {
-            _ if self.unstored.is_behind => DiskState::Behind,
+            _ if self.unstored.is_behind || self.stands_aside() => DiskState::Behind,
             true if committed > self.stored_index() => DiskState::Bypassed,
             true => DiskState::Stalled,
             false => DiskState::Working,

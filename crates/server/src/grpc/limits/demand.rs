@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use ferrite_auth::{AuthInfo, Checker, State};
-use ferrite_mvcc::{Store, kv};
-use ferrite_node::channel::device_reads::from_cache;
+use ferrite_mvcc::Store;
 use ferrite_proto::etcdserverpb::request_op::Request as Op;
 use ferrite_proto::etcdserverpb::{
     InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -101,24 +100,6 @@ pub(super) fn written_by(store: &Store, put: &PutRequest) -> i64 {
         ..PutRequest::default()
     };
     sent_by(put) - store.growth_by(&emptying).min(0)
-}
-
-/// Returns by how many bytes a put would grow its prefixes now.
-pub(super) fn growth_by(store: &Store, put: &PutRequest) -> i64 {
-    if !put.ignore_lease || put.ignore_value {
-        return store.growth_by(put);
-    }
-    // Only the stored pair has the lease that the put keeps. Its ten bytes are not worth a wait for the device.
-    let read = RangeRequest {
-        key: put.key.clone(),
-        ..RangeRequest::default()
-    };
-    let stored = from_cache(|| kv::range(store, &read).ok()).flatten();
-    let lease = stored.and_then(|found| Some(found.kvs.first()?.lease));
-    store.growth_by(&PutRequest {
-        lease: lease.unwrap_or_default(),
-        ..put.clone()
-    })
 }
 
 /// Whether a transaction deletes, puts nothing, and reads only single keys that it deletes, as Kubernetes does.

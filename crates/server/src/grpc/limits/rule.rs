@@ -151,7 +151,7 @@ impl ActiveRule {
         let Some(limit) = self.rule.stored_bytes else {
             return Ok(None);
         };
-        let growth = demand.sum_puts(self.prefix(), &|put| demand::growth_by(node.store(), put));
+        let growth = demand.sum_puts(self.prefix(), &|put| node.store().growth_by(put));
         if growth <= 0 {
             return Ok(None);
         }

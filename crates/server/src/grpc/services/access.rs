@@ -9,11 +9,12 @@ use ferrite_node::state::ProposalStage;
 use ferrite_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use futures_util::FutureExt as _;
 use tonic::Status;
+use tonic::metadata::MetadataMap;
 
 use super::{LocalMember, audited};
 use crate::grpc::credentials::Caller;
 use crate::grpc::limits::{Demand, Reservation};
-use crate::grpc::status;
+use crate::grpc::{headers, status};
 use crate::telemetry::call_record::Stage;
 use crate::telemetry::spans;
 
@@ -67,6 +68,29 @@ impl LocalMember {
         // Boxed, so that the futures of the calls stay small.
         let applied = Box::pin(self.node.catch_up_as_leader(index)).await;
         applied.map_err(|error| status::status(&error))
+    }
+
+    /// Makes `clientv3` open a stream again, for which it logs in, if this member has restarted since the last login. For the usual
+    /// error it would end its watchers for good. Other clients send no version, and need that error.
+    ///
+    /// # Errors
+    /// Returns the status for the client.
+    pub async fn check_stream_token(
+        &self,
+        metadata: &MetadataMap,
+        caller: &Caller,
+    ) -> Result<(), Status> {
+        if metadata.as_ref().contains_key(&headers::CLIENT_API_VERSION)
+            && self
+                .authenticator
+                .has_just_forgotten(&self.node, caller)
+                .await
+        {
+            return Err(Status::unavailable(
+                "etcdserver: this member has restarted, and does not know the auth token",
+            ));
+        }
+        Ok(())
     }
 
     /// Requires any authenticated user. Allows every caller while authentication is disabled.

@@ -271,6 +271,9 @@ impl Lease for LeaseService {
         self.member.admit_stream(request.metadata(), false)?;
         let needs_leader = requires_leader(request.metadata());
         let caller = Caller::of(&request);
+        self.member
+            .check_stream_token(request.metadata(), &caller)
+            .await?;
         let span = request.extensions().get::<SpanContext>().cloned();
         let requests = request.into_inner();
         let service = self.clone();

@@ -82,6 +82,9 @@ impl Watch for WatchService {
             compressed,
             budget: CallBudget::of(&request),
         };
+        self.member
+            .check_stream_token(request.metadata(), &call.caller)
+            .await?;
         let service = self.clone();
         let spans = WatchSpans::new(request.extensions().get().cloned());
         let incoming = request.into_inner();
@@ -166,16 +169,16 @@ impl WatchService {
                     count_events(record, &deliveries);
                     let detached = watch_budget::detach(&call.budget, store, &mut deliveries);
                     let _taken = watch_budget::keep(&call.budget, &deliveries);
-                    for (index, delivery) in deliveries.into_iter().enumerate() {
+                    for (index, delivery) in deliveries.iter().enumerate() {
                         // A stream that gave way to the writers of its keys would fall further and further behind them.
                         if (index + 1) % DELIVERIES_PER_TURN == 0
                             && let Delivery::Events { revision, .. } = delivery
-                            && !stream.has_backlog(Revision(revision))
+                            && !stream.has_backlog(Revision(*revision))
                         {
                             next_turn().await;
                         }
                         let started = Instant::now();
-                        let events = self.deliver(&stream, delivery, &detached, responses, call).await?;
+                        let events = self.deliver(&stream, &deliveries[index..], &detached, responses, call).await?;
                         let took = started.elapsed();
                         metrics.watch_send.observe(took);
                         metrics.watch_send_event.observe(took / events.max(1));
@@ -309,24 +312,24 @@ impl WatchService {
         }
     }
 
-    /// Sends a delivery and returns its number of events.
+    /// Sends the first of these deliveries and returns its number of events.
     ///
     /// # Errors
     /// Fails if the stream must end.
     async fn deliver(
         &self,
         stream: &WatchStream,
-        delivery: Delivery,
+        deliveries: &[Delivery],
         detached: &Detached<'_>,
         responses: &mut Responses,
         call: &Call,
     ) -> Result<u32, Status> {
-        let response = match delivery {
+        let response = match deliveries[0] {
             Delivery::Events {
                 watch_id,
                 revision,
-                batch,
-                selection,
+                ref batch,
+                ref selection,
                 prev_kv,
                 fragment,
             } => {
@@ -339,21 +342,28 @@ impl WatchService {
                 // No limit for messages is as low as a piece, so these events need no fragments.
                 let piece_bytes = call.budget.piece_bytes();
                 let find = |event: &_| stream.previous(event);
-                let values = detached.values_of(&batch);
+                let values = detached.values_of(batch);
                 let small = match prev_kv {
-                    _ if values.is_some() || batch.bytes(&selection) > piece_bytes => None,
+                    _ if values.is_some() || batch.bytes(selection) > piece_bytes => Some(Ok(None)),
                     true => device_reads::from_cache(|| {
-                        batch.to_proto_with_previous(&selection, &find, piece_bytes)
-                    })
-                    .unwrap_or(Ok(None))
-                    .map_err(|error| status::watch_ended(&error))?,
-                    false => Some(batch.to_proto(&selection)),
+                        batch.to_proto_with_previous(selection, &find, piece_bytes)
+                    }),
+                    false => Some(Ok(Some(batch.to_proto(selection)))),
                 };
+                // After a miss, the values of the next deliveries are likely to be on the device too.
+                let loaded = if small.is_none() {
+                    deliveries
+                } else {
+                    &deliveries[..1]
+                };
+                let ended = |error| status::watch_ended(&error);
+                let small = small.unwrap_or(Ok(None)).map_err(ended)?;
                 if let Some(events) = small {
                     WatchResponse { events, ..head }
                 } else {
+                    stream.load_previous(loaded).await.map_err(ended)?;
                     let node = &self.member.node;
-                    let events = batch.selected_events(&selection);
+                    let events = batch.selected_events(selection);
                     let previous = prev_kv.then(|| node.store().previous_values(events.clone()));
                     let limit = node.config().max_request_bytes + FRAGMENT_OVERHEAD;
                     let large = LargeEvents {

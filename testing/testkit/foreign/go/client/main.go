@@ -38,6 +38,8 @@ type place struct {
 	namelessOnly bool
 	// ferriteOnly excludes etcd, which behaves differently.
 	ferriteOnly bool
+	// namedOnly needs -only, because the caller takes part.
+	namedOnly bool
 }
 
 func scenarios() []scenario {
@@ -69,6 +71,7 @@ func scenarios() []scenario {
 		{"post_to_unclean_path", member, postToUncleanPath},
 		{"path_without_slash", place{memberOnly: true, plainOnly: true}, pathWithoutSlash},
 		{"nameless_certificate", place{memberOnly: true, namelessOnly: true}, namelessCertificate},
+		{"rolling_restart", place{namedOnly: true}, rollingRestart},
 	}
 }
 
@@ -124,7 +127,7 @@ func runAll(s *suite, only string, timeout time.Duration) bool {
 	}
 	passed, ran := true, 0
 	for _, scenario := range scenarios() {
-		if wanted != nil && !slices.Contains(wanted, scenario.name) {
+		if (wanted != nil || scenario.where.namedOnly) && !slices.Contains(wanted, scenario.name) {
 			continue
 		}
 		if !scenario.where.includes(s) {

@@ -693,3 +693,64 @@ async fn renewing_an_expired_lease_waits_for_its_revocation() {
     let found = client.kv().range(request).await.expect("a range");
     assert_eq!(found.get_ref().count, 0, "k{last}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long run"]
+async fn a_renewal_during_a_transfer_outlasts_the_checkpoint_of_its_lease() {
+    const TTL: i64 = 400;
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().members(3).election_ms(3_000);
+    let cluster = builder
+        .extra_args(&["--feature-gates=LeaseCheckpoint=true"])
+        .start()
+        .await;
+    cluster.move_leader(0).await;
+    let client = cluster.client(0);
+    grant(&client, 7, TTL).await;
+    let remaining = async || {
+        let request = pb::LeaseTimeToLiveRequest { id: 7, keys: false };
+        client
+            .lease()
+            .lease_time_to_live(request)
+            .await
+            .expect("a lease")
+            .into_inner()
+            .ttl
+    };
+    // The first checkpoint is written after five minutes.
+    eventually("a checkpoint", Duration::from_secs(360), async || {
+        (remaining().await < TTL - 305).then_some(())
+    })
+    .await;
+    let target_id = calls::status(&cluster.client(1))
+        .await
+        .header
+        .expect("a header")
+        .member_id;
+    cluster.member(1).pause();
+    let transfer = async {
+        client
+            .maintenance()
+            .move_leader(pb::MoveLeaderRequest { target_id })
+            .await
+    };
+    let renewal = async {
+        cluster
+            .member(0)
+            .await_log("leadership transfer starting")
+            .await;
+        super::slow_apply::renew(&client, 7).await
+    };
+    let resume = async {
+        let renewals = async || {
+            crate::limits::fairness::sample(&cluster, 0, "etcd_debugging_lease_renewed_total").await
+                > 0.0
+        };
+        wait_until("the old leader renews the lease", renewals).await;
+        cluster.member(1).resume();
+    };
+    let (moved, renewed, ()) = tokio::join!(transfer, renewal, resume);
+    moved.expect("a transfer");
+    assert_eq!(renewed.expect("a renewal"), TTL);
+    assert!(remaining().await > TTL - 60);
+}

@@ -147,6 +147,25 @@ async fn copies_that_advertise_the_urls_of_restored_members_do_not_keep_those_ap
     cluster.member(0).await_log(ANOTHER_HISTORY).await;
 }
 
+#[tokio::test]
+async fn all_members_are_restored_one_by_one_from_a_snapshot_without_keys() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().members(3).start().await;
+    let snapshot = snapshot_of(&cluster).await;
+    put(&cluster.client(0), "later", "1").await;
+    for member in cluster.members() {
+        wipe(member);
+        restore(member, &snapshot, &[]);
+        member.start();
+        match member.index() {
+            0 => waits_for(member, ANOTHER_HISTORY).await,
+            _ => member.ready(WAIT_TIMEOUT).await,
+        }
+    }
+    cluster.member(0).ready(WAIT_TIMEOUT).await;
+    assert_eq!(get(&cluster.client(0), "later").await, None);
+}
+
 async fn empty_members_wait_beside_one_restored(kind: ServerKind) {
     let _shared = beside_others().await;
     let builder = Cluster::builder().kinds(&[kind, Ferrite, Ferrite]);

@@ -157,10 +157,10 @@ async fn listed(cluster: &Cluster, asked: usize, member: &Member) -> Option<pb::
 }
 
 /// A file system in memory, for as long as this value lives.
-struct SmallDisk<'a>(&'a Path);
+pub(crate) struct SmallDisk<'a>(pub(crate) &'a Path);
 
 impl SmallDisk<'_> {
-    fn mount(&self, options: &str) {
+    pub(crate) fn mount(&self, options: &str) {
         let status = Command::new("mount")
             .args(["-t", "tmpfs", "-o", options, "small"])
             .arg(self.0)

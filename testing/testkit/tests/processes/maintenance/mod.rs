@@ -5,4 +5,5 @@ mod calls;
 mod compaction;
 mod database_size;
 mod hashes;
+mod lack_of_space;
 pub mod slow_disks;

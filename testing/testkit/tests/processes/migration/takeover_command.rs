@@ -287,6 +287,10 @@ async fn tls_members_switch_to_ferrite_and_back() {
         .await;
     let manager = Manager::of(&cluster);
     crate::put(&cluster.client(0), "before", "v").await;
+    let unaware = manager
+        .takeover(&["check", "--wait=1h"].map(str::to_owned))
+        .await;
+    refused(&unaware, "--cacert");
     let without = tls_flags("", TOOL, &clients, &client);
     let with = [without.clone(), tls_flags("peer-", TOOL, &peers, &peer)].concat();
     let step = async |command: &str, index: usize, start: &str, flags: &[String], more: &[&str]| {
@@ -539,4 +543,37 @@ async fn a_new_member_replaces_an_old_one_in_a_tls_cluster() {
         crate::put(&cluster.client(1), "after", "v").await;
         assert_eq!(crate::get(&there, "after").await.as_deref(), Some("v"));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
+async fn the_check_compares_the_hash_of_a_learner() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().kinds(&[Etcd35; 3]);
+    let cluster = builder
+        .extra_args(&["--strict-reconfig-check=false"])
+        .start()
+        .await;
+    crate::put(&cluster.client(0), "key", "v").await;
+    let learner = newcomer(&cluster, Etcd35, "http", &[]);
+    calls::add_member(&cluster.client(0), requests::add_learner(&learner.peer)).await;
+    cluster.wait_healthy().await;
+    assert_eq!(
+        run(Path::new("sh"), &["-c", &learner.start], LONG).code(),
+        Some(0)
+    );
+    let endpoints = format!(
+        "--endpoints={},{}",
+        learner.client,
+        cluster.endpoints().join(",")
+    );
+    let outcome = run(
+        &ferrite_program("etcdutl"),
+        &["takeover", "check", &endpoints],
+        LONG,
+    );
+    assert!(
+        outcome.stdout.contains("the same on all 4 members"),
+        "{outcome:?}"
+    );
 }

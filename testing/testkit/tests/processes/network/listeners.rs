@@ -451,8 +451,11 @@ async fn clients_that_ping_too_often_get_goaway() {
         sent_away(&mut hasty).await;
         // Pings as often as allowed.
         let mut calm = Wire::open(endpoint).await;
-        calm.begin(1, &health, &message(false, &[])).await;
-        calm.next_of(wire::DATA).await.expect("an answer");
+        // Only etcd needs a call for that.
+        if kind != ferrite_testkit::ServerKind::Ferrite {
+            calm.begin(1, &health, &message(false, &[])).await;
+            calm.next_of(wire::DATA).await.expect("an answer");
+        }
         for _ in 0..5 {
             calm.send(&ping()).await;
             let answer = calm.next_of(PING).await.expect("an answer");

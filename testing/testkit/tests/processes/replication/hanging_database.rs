@@ -164,11 +164,7 @@ async fn a_leader_that_cannot_read_for_an_entry_hands_over_and_sends_its_clients
     let (member, other) = (cluster.member(0), cluster.client(1));
     hang(member);
     assert!(calls::txn(&other, compare_cold_value()).await.succeeded);
-    wait_until(SENDS_AWAY, async || {
-        put(&other, "key", "v").await;
-        member.log_contains(SENDS_AWAY)
-    })
-    .await;
+    member.await_log(SENDS_AWAY).await;
     resume(member);
     put_until_accepted(&cluster.client(0), "back").await;
     assert_eq!(
@@ -183,15 +179,14 @@ async fn a_follower_that_cannot_commit_takes_no_more_entries_and_returns() {
     let cluster = cold_cluster().await;
     let (member, leader, value) = (cluster.member(1), cluster.client(0), "v".repeat(1_000_000));
     hang(member);
-    for _ in 0..16 {
+    for _ in 0..20 {
         put(&leader, "key", &value).await;
     }
-    member.await_log(STALLED).await;
+    member.await_log(SENDS_AWAY).await;
     let before = member.resident_bytes();
     for _ in 0..60 {
         put(&leader, "key", &value).await;
     }
-    member.await_log(SENDS_AWAY).await;
     assert!(member.resident_bytes() < before + 40_000_000);
     resume(member);
     let last = put_until_accepted(&cluster.client(1), "back").await;
@@ -214,4 +209,44 @@ async fn members_whose_databases_all_hang_keep_their_leader_and_their_clients() 
     cluster.members().iter().for_each(resume);
     assert_eq!(next(&mut events).await.events.len(), 1);
     assert_eq!(cluster.leader_and_term().await, before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_the_quorum_needs_goes_on_storing_entries() {
+    let _turn = beside_others().await;
+    let cluster = cold_cluster().await;
+    let (member, other, value) = (cluster.member(0), cluster.client(1), "v".repeat(1_000_000));
+    cluster.member(2).kill9();
+    hang(member);
+    calls::txn(&other, compare_cold_value()).await;
+    wait_until("the sound member leads", async || {
+        cluster.leader().await == 1
+    })
+    .await;
+    for _ in 0..20 {
+        put(&other, "key", &value).await;
+    }
+    // This takes the request timeout, in which a spare member would have stood aside.
+    let patient = calls::client_with_timeout(member.endpoint(), WAIT_TIMEOUT);
+    assert!(patient.kv().put(requests::put("key", "v")).await.is_err());
+    put(&other, "key", &value).await;
+    assert!(!member.log_contains(SENDS_AWAY));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_stream_that_waits_for_the_device_ends_so_that_its_client_can_move() {
+    let _turn = beside_others().await;
+    let cluster = cold_cluster().await;
+    let client = calls::client_with_timeout(cluster.member(1).endpoint(), WAIT_TIMEOUT);
+    hang(cluster.member(1));
+    let streams = [
+        watch(&client, "cold1", 0).await,
+        watch(&client, "cold2", 1).await,
+    ];
+    put(&client, "cold1", "new").await;
+    for mut events in streams {
+        let end = tokio::time::timeout(WAIT_TIMEOUT, events.message()).await;
+        let status = end.expect("the stream ends").expect_err("no event");
+        assert_eq!(status.code(), tonic::Code::Unavailable, "{status}");
+    }
 }

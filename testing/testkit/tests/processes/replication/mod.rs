@@ -5,6 +5,7 @@ mod failover;
 mod forwarding;
 #[cfg(target_os = "linux")]
 mod hanging_database;
+#[cfg(target_os = "linux")]
 mod hanging_disk;
 pub mod lagging_stages;
 mod no_leader;
