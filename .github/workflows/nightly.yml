@@ -32,7 +32,8 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-go@v5
         with:
-          go-version-file: examples/go/go.mod
+          # Of all modules, this one needs the newest Go.
+          go-version-file: testing/testkit/foreign/suites/go.mod
       - uses: actions/setup-python@v5
         with:
           python-version: "3.11"

@@ -1,5 +1,5 @@
 //! Installs published etcd clients, which tests run against Ferrite: `clientv3` and grpc-go for Go, `jetcd` for
-//! Java, `etcd3`, `aetcd` and `etcd3gw` for Python, `etcd-client` for Rust, and the `etcdctl` of the distribution.
+//! Java, `etcd3`, `aetcd` and `etcd3gw` for Python, `etcd-client` for Rust, Patroni, and the `etcdctl` of the distribution.
 //!
 //! All of them are in one directory below cargo's output directory. Nothing that ships depends on them. A client
 //! that cannot be built is reported and omitted; its tests are skipped, or fail in CI.
@@ -19,9 +19,9 @@ pub const VARIABLE: &str = "FERRITE_CLIENTS_DIR";
 pub const DIR: &str = "clients";
 
 /// The Python libraries. Each has its own directory, because their dependencies conflict.
-const PYTHON: [&str; 3] = ["etcd3", "aetcd", "etcd3gw"];
+const PYTHON: [&str; 4] = ["etcd3", "aetcd", "etcd3gw", "patroni"];
 
-/// Returns the directory with all clients that could be built: `etcd3`, `aetcd` and `etcd3gw` (directories for
+/// Returns the directory with all clients that could be built: `etcd3`, `aetcd`, `etcd3gw` and `patroni` (directories for
 /// `PYTHONPATH`), `go-client`, `jetcd-client`, `with-etcd-client` and `etcdctl` (programs).
 ///
 /// # Errors

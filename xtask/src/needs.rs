@@ -17,12 +17,12 @@ use crate::{clients, kubernetes, node_tools, oracle, previous, root, setup, targ
 pub const ANNOUNCEMENT: &str = "\
 these programs are downloaded into target/ if they are missing:
   cargo-nextest and cargo-deny; etcd 3.7, 3.6, 3.5 and 3.4; clients in Go, Java, Python and Rust; the servers of Kubernetes;
-  kubectl, CoreDNS, containerd, runc, CNI plugins and iptables; Helm, promtool, actionlint, shellcheck, ruff and mypy
+  Patroni; kubectl, CoreDNS, containerd, runc, CNI plugins and iptables; Helm, promtool, actionlint, shellcheck, ruff and mypy
 the last release of Ferrite is built from the history of git, and with --long the earlier ones too
 rustup adds clippy, rustfmt and llvm-tools if they are missing
 these system packages are installed only with --install or in CI:
   docker.io, docker-compose, debootstrap, chromium, openssl, curl, strace, valgrind, python3-pip, protobuf-compiler, etcd-client,
-  e2fsprogs, xfsprogs, iproute2";
+  e2fsprogs, xfsprogs, iproute2, postgresql, python3";
 
 /// Where the suite finds something that tests need.
 #[derive(Clone, Copy)]
@@ -89,6 +89,7 @@ const NEEDS: &[(&str, InCi, Source)] = &[
     ("tun", InCi::Required, Source::Machine(|| Path::new("/dev/net/tun").exists())),
     ("fuse", InCi::Required, Source::Machine(|| ["/dev/fuse", "/dev/loop-control"].iter().all(|it| Path::new(it).exists()))),
     ("mkfs", InCi::Required, Source::Custom(has_mkfs, || setup::packages(&["e2fsprogs", "xfsprogs", "iproute2"]))),
+    ("postgresql", InCi::Required, Source::Custom(has_postgresql, || setup::packages(&["postgresql", "python3"]))),
     ("network", InCi::Optional, Source::Machine(has_default_route)),
     // The suite builds the programs with this feature.
     ("failpoints", InCi::Required, Source::Machine(|| true)),
@@ -101,6 +102,22 @@ fn has_lints() -> bool {
 /// Whether the driver of faults can format its drives and set up its network.
 fn has_mkfs() -> bool {
     (["mkfs.ext4", "mkfs.xfs", "ip"].iter()).all(|program| on_path(program).is_some())
+}
+
+/// The Python of the distribution. Unlike the one in `PATH`, every user can run it.
+pub const SYSTEM_PYTHON: &str = "/usr/bin/python3";
+
+/// Returns the directory with the programs of Debian's newest installed PostgreSQL server.
+#[must_use]
+pub fn postgresql_dir() -> Option<PathBuf> {
+    let versions = std::fs::read_dir("/usr/lib/postgresql").ok()?.flatten();
+    let dirs = versions.map(|version| version.path().join("bin"));
+    dirs.filter(|dir| dir.join("postgres").is_file()).max()
+}
+
+/// Whether an unprivileged user can run PostgreSQL under Patroni.
+fn has_postgresql() -> bool {
+    postgresql_dir().is_some() && Path::new(SYSTEM_PYTHON).is_file()
 }
 
 /// Whether the machine has an IPv4 address besides the loopback's, with a default route.

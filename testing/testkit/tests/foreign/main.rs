@@ -7,6 +7,8 @@ mod kubernetes;
 mod kubernetes_objects;
 mod official;
 mod otel;
+mod patroni;
+mod suites;
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
