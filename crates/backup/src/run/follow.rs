@@ -98,8 +98,6 @@ pub struct Current {
     pub revision: i64,
     /// ID of the cluster.
     pub cluster_id: u64,
-    /// ID of the member that has answered.
-    pub member_id: u64,
     /// The current term.
     pub raft_term: u64,
 }
@@ -116,7 +114,6 @@ pub async fn current(client: &Client) -> Result<Current, Status> {
     Ok(Current {
         revision: header.revision,
         cluster_id: header.cluster_id,
-        member_id: header.member_id,
         raft_term: header.raft_term,
     })
 }

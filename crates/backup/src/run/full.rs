@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ferrite_client::pb;
+use ferrite_client::{Client, pb};
 use ferrite_mvcc::schema::Bucket;
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
@@ -42,11 +42,10 @@ pub struct Prepared {
 /// # Errors
 /// The snapshot is damaged, older than `last` or of another cluster, the cluster does not respond or refuses, or the disk is full.
 pub async fn prepare(context: Context, last: Position, now: Moment) -> Result<Prepared, Error> {
-    let member_id = origin::current_of(&context.client, last.cluster_id)
-        .await?
-        .member_id;
-    let mut snapshot = receive(&context).await?;
-    if origin::current_of(&context.client, last.cluster_id)
+    // A snapshot names no cluster, so its connection is asked before and after it.
+    let member = origin::connect_to_member(&context.client, last.cluster_id).await?;
+    let mut snapshot = receive(&context, &member).await?;
+    if origin::current_of(&member, last.cluster_id)
         .await?
         .raft_term
         < last.raft_term
@@ -58,7 +57,7 @@ pub async fn prepare(context: Context, last: Position, now: Moment) -> Result<Pr
         snapshot.metadata().map_or(0, |it| it.len()),
     );
     let prepared = tokio::task::spawn_blocking(move || {
-        let (revision, auth) = inspect(&snapshot, last, member_id)?;
+        let (revision, auth) = inspect(&snapshot, last)?;
         let recipients = &context.settings.recipients;
         let mut sealed = context.work.file()?;
         let written = snapshot
@@ -108,10 +107,9 @@ pub async fn store(
 }
 
 /// Receives a database with its hash, and checks the hash.
-async fn receive(context: &Context) -> Result<File, Error> {
+async fn receive(context: &Context, member: &Client) -> Result<File, Error> {
     let mut file = context.work.file()?;
-    let mut stream = context
-        .client
+    let mut stream = member
         .maintenance()
         .snapshot(pb::SnapshotRequest {})
         .await?
@@ -140,7 +138,7 @@ async fn receive(context: &Context) -> Result<File, Error> {
 }
 
 /// Verifies a database, and returns its latest revision and the state of its users and roles.
-fn inspect(snapshot: &File, last: Position, member_id: u64) -> Result<(i64, Auth), Error> {
+fn inspect(snapshot: &File, last: Position) -> Result<(i64, Auth), Error> {
     let db = temporary::open_database(snapshot)?;
     if let Some(problem) = db.check()?.first() {
         return Err(Error::Snapshot(format!("it is damaged: {problem}")));
@@ -156,7 +154,7 @@ fn inspect(snapshot: &File, last: Position, member_id: u64) -> Result<(i64, Auth
             last.revision
         )));
     }
-    if !origin::continues(&tx, last, member_id)? {
+    if !origin::continues(&tx, last)? {
         return Err(Error::Snapshot(
             "it is from another cluster than the saved changes; check --endpoints".to_owned(),
         ));

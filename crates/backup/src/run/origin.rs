@@ -16,8 +16,16 @@ use crate::state::Sums;
 /// Time in which an endpoint must answer to be compared with the others. One that is down must not hold up the backup.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Fails if two endpoints serve different clusters. A new series could follow either, and a restore takes the newest series.
-pub async fn compare_endpoints(client: &Client) -> Result<(), Error> {
+/// Time after which the next endpoint is asked too.
+const NEXT_ENDPOINT_DELAY: Duration = Duration::from_millis(200);
+
+/// Checks that a series may follow the cluster `chosen`, after one of the cluster `previous`. A restore takes the newest series, so no
+/// endpoint may serve another cluster, and a change needs most endpoints: the previous cluster may only be down.
+pub async fn compare_endpoints(client: &Client, chosen: u64, previous: u64) -> Result<(), Error> {
+    let count = client.channel().config().endpoints.len();
+    if count < 2 {
+        return Ok(());
+    }
     let mut questions = JoinSet::new();
     for endpoint in client.channel().config().endpoints.clone() {
         let client = client.at(&endpoint).ok();
@@ -28,12 +36,40 @@ pub async fn compare_endpoints(client: &Client) -> Result<(), Error> {
     }
     let mut answers = Vec::from_iter(questions.join_all().await.into_iter().flatten());
     answers.sort();
+    let agreeing = answers.iter().filter(|it| it.0 == chosen).count();
     match &answers[..] {
         [(first_id, first), .., (last_id, last)] if first_id != last_id => {
             Err(Error::TwoClusters(first.clone(), last.clone()))
         }
-        _ => Ok(()),
+        _ if [0, chosen].contains(&previous) || 2 * agreeing > count => Ok(()),
+        _ => Err(Error::UnconfirmedCluster {
+            previous,
+            agreeing,
+            count,
+        }),
     }
+}
+
+/// Returns a client with one connection to this cluster. The first endpoint is chosen at
+/// random, so that a member that cannot send a snapshot is not asked each time.
+pub async fn connect_to_member(client: &Client, cluster_id: u64) -> Result<Client, Status> {
+    let mut endpoints = client.channel().config().endpoints.clone();
+    let first = getrandom::u32().unwrap_or(0) as usize % endpoints.len().max(1);
+    endpoints.rotate_left(first);
+    let mut questions = JoinSet::new();
+    for (position, client) in (0..).zip(endpoints.iter().flat_map(|it| client.at(it))) {
+        questions.spawn(async move {
+            tokio::time::sleep(NEXT_ENDPOINT_DELAY * position).await;
+            current_of(&client, cluster_id).await.map(|_| client)
+        });
+    }
+    let mut outcome = Err(Status::unavailable("there is no endpoint"));
+    while outcome.is_err()
+        && let Some(Ok(answer)) = questions.join_next().await
+    {
+        outcome = answer;
+    }
+    outcome
 }
 
 /// Like [`follow::current`], but fails if another cluster answers.
@@ -47,9 +83,9 @@ pub async fn current_of(client: &Client, cluster_id: u64) -> Result<Current, Sta
     }
 }
 
-/// Whether a snapshot, which names no cluster, continues a position. It must have the same changes at that revision. Where these are
-/// unknown or compacted, it must list a member of the cluster.
-pub fn continues(snapshot: &ReadTx, at: Position, member_id: u64) -> Result<bool, Error> {
+/// Whether a snapshot, which names no cluster, continues a position. It must have the same changes at that revision, where these are
+/// known and not compacted. That tells a copy with the same cluster ID apart.
+pub fn continues(snapshot: &ReadTx, at: Position) -> Result<bool, Error> {
     let compacted = database::compacted(snapshot)?;
     match at.sums {
         Some(expected) if compacted < at.revision && expected != Sums::default() => {
@@ -59,10 +95,7 @@ pub fn continues(snapshot: &ReadTx, at: Position, member_id: u64) -> Result<bool
         Some(expected) if compacted == at.revision && expected.puts != 0 => {
             Ok(sums_of(snapshot, at.revision)?.puts == expected.puts)
         }
-        _ => match snapshot.bucket(Bucket::Members.name().as_bytes())? {
-            Some(members) => Ok(members.get(format!("{member_id:x}").as_bytes())?.is_some()),
-            None => Ok(false),
-        },
+        _ => Ok(true),
     }
 }
 

@@ -32,9 +32,10 @@ pub async fn start(
     state: &State,
     interrupted: Option<String>,
 ) -> Result<Start, Error> {
-    origin::compare_endpoints(&context.client).await?;
     let now = follow::current(&context.client).await?;
     let catalog = Catalog::read(&context.storage).await?;
+    let previous = catalog.latest().map_or(0, |(series, _)| series.cluster_id);
+    origin::compare_endpoints(&context.client, now.cluster_id, previous).await?;
     let reason = match (interrupted, catalog.latest().zip(catalog.series.last())) {
         (Some(reason), _) => Some(reason),
         (None, None) => None,

@@ -92,11 +92,14 @@ fn read_file(path: Option<PathBuf>) -> Result<String, Invalid> {
 /// counts if the proper one is missing, because ignoring its endpoint would send an existing backup to another server.
 fn configured(config: &str, name: &str) -> Values {
     let proper = format!("profile {name}");
-    let mut values = with_defaults(config, &proper);
-    if name == "default" || section(config, &proper).is_none() {
-        values.extend(with_defaults(config, name));
+    // Of two sections for the default profile, the later one counts.
+    let is_later = name == "default"
+        && (config.rsplit_once("[default]"))
+            .is_some_and(|(_, rest)| section(rest, &proper).is_none());
+    match is_later || section(config, &proper).is_none() {
+        true => with_defaults(config, name),
+        false => with_defaults(config, &proper),
     }
-    values
 }
 
 /// Reads a section with the settings that it inherits from `[DEFAULT]`.
@@ -191,6 +194,12 @@ mod tests {
             ["region"]
         );
         assert_eq!(keys("[a]\nendpoint_url = u"), ["endpoint_url"]);
+        for text in [
+            "[default]\na = 1\n[profile default]\nb = 1",
+            "[profile default]\na = 1\n[default]\nb = 1",
+        ] {
+            assert!(configured(text, "default").into_keys().eq(["b"]));
+        }
     }
 
     #[test]

@@ -20,6 +20,11 @@ async fn no_series_begins_while_two_clusters_answer() {
     assert!(backup.files("full-").is_empty());
     other.member(0).kill9();
     running.logs("saved a full snapshot").await;
+    // An outage does not move the backup to the other cluster.
+    own.member(0).kill9();
+    other.member(0).start();
+    running.logs("only 1 of 2 endpoints").await;
+    assert_eq!(backup.files("full-").len(), 1);
 }
 
 /// The copy has the same IDs, and the same revision with another value.
