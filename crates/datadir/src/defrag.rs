@@ -26,7 +26,7 @@ const KEYS_MAX: usize = 10_000;
 const BYTES_MAX: usize = 4 << 20;
 /// The copy must grow this many times as fast as clients write. Otherwise it might never reach the end of the file.
 const SPEED_FACTOR: usize = 2;
-/// Disk space that the copy leaves to the log and the commits, whose failure ends the member. On a fuller disk it leaves half of what
+/// Disk space that the copy leaves to the log and the commits, whose failure ends the member. On a fuller disk it leaves a quarter of what
 /// is free, because a defragmentation may be the only way to free more.
 const RESERVE_BYTES: u64 = 128 << 20;
 /// Keys are copied in order, so the pages are packed.
@@ -102,7 +102,7 @@ impl Defrag {
         let available = disk.available_bytes(database).unwrap_or(0);
         Ok(Defrag {
             disk: disk.clone(),
-            reserve_bytes: RESERVE_BYTES.min(available / 2),
+            reserve_bytes: RESERVE_BYTES.min(available / 4),
             temporary,
             new,
             buckets,
@@ -148,7 +148,7 @@ impl Defrag {
         let batch = in_use.saturating_sub(copied).min(BYTES_MAX as u64);
         match self.disk.available_bytes(&self.temporary) {
             Some(available) if available < self.reserve_bytes + batch => Err(kept(format!(
-                "no space left on device for the defragmentation: its copy takes up to {}, {} are free, and {} of that stay for writes",
+                "no space left on device for the defragmentation: its copy takes up to {}, {} are free, and {} of that stay for writes. Free some space, or stop the member and run etcdutl defrag",
                 size(in_use),
                 size(available + copied),
                 size(self.reserve_bytes)

@@ -10,6 +10,11 @@ pub enum Blocker {
     /// The cluster does not respond.
     #[error("{0}")]
     ClusterUnreachable(String),
+    /// etcd 3.5 has no hash for a compacted revision.
+    #[error(
+        "{0} has no hash, because its latest revision is compacted; write any key, and try again"
+    )]
+    Compacted(String),
     /// No endpoint can be connected with these flags.
     #[error("{0}; check the scheme of --endpoints, and --cacert, --cert and --key")]
     Misconfigured(String),

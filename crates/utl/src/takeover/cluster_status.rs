@@ -5,7 +5,7 @@ use std::time::Duration;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_client::status::{is_witness, plain_name};
 use ferrite_client::status_reader::{find, read_all};
-use ferrite_client::{Client, Config, connect_errors, describe, is_misconfigured, pb};
+use ferrite_client::{Client, Config, connect_errors, describe, pb};
 use ferrite_membership::Version;
 
 use super::blocker::Blocker;
@@ -204,7 +204,10 @@ impl Cluster {
             return Blocker::ClusterUnreachable(trouble);
         };
         let causes = Vec::from_iter(connect_errors(&status).iter().map(ToString::to_string));
-        match is_misconfigured(&status) {
+        match connect_errors(&status)
+            .iter()
+            .any(|it| it.cause.is_permanent())
+        {
             true => Blocker::Misconfigured(causes.join("; ")),
             false => Blocker::ClusterUnreachable([vec![trouble], causes].concat().join("; ")),
         }
@@ -333,7 +336,10 @@ impl Cluster {
                 }
             }
             if let Some((who, why)) = silent {
-                last = Some(Blocker::MemberUnreachable { who, why });
+                last = Some(match why.contains("required revision has been compacted") {
+                    true => Blocker::Compacted(who),
+                    false => Blocker::MemberUnreachable { who, why },
+                });
             } else if found.iter().all(|(_, hash)| hash.hash == found[0].1.hash) {
                 return found
                     .first()
