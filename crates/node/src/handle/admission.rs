@@ -58,10 +58,6 @@ impl Admission {
         (state.queue.in_raft(), state.queue.waiting())
     }
 
-    pub(crate) fn is_idle(&self) -> bool {
-        self.state.lock().queue.is_idle()
-    }
-
     pub(crate) fn arrive(
         &self,
         connection: ConnectionId,

@@ -158,11 +158,6 @@ impl Node {
         self.0.admission.costs()
     }
 
-    /// Whether a client waits for a proposal.
-    pub fn has_open_writes(&self) -> bool {
-        !self.0.admission.is_idle()
-    }
-
     fn proposal(&self, request: &mut InternalRaftRequest) -> Result<Proposal, Error> {
         let id = self.next_id();
         request.header.get_or_insert_default().id = id;

@@ -80,6 +80,8 @@ pub struct ServiceParts {
     pub leader_lost: LeaderLost,
     /// Traces requests; `None` if tracing is disabled.
     pub tracer: Option<Arc<Tracer>>,
+    /// Each call that a stop waits for holds a weak reference to this.
+    pub open_calls: Arc<()>,
 }
 
 /// The gRPC services of one serving thread.
@@ -91,6 +93,7 @@ pub struct Services {
     /// All services, the most frequently called first.
     routes: Vec<Route>,
     receive_max: usize,
+    open_calls: Arc<()>,
 }
 
 type LibraryCall = BoxFuture<Response<Body>, Infallible>;
@@ -194,6 +197,7 @@ impl Services {
             }),
             tracer: parts.tracer.clone(),
             receive_max: max,
+            open_calls: Arc::clone(&parts.open_calls),
         }
     }
 
@@ -258,6 +262,10 @@ impl Services {
         if let Some(refused) = negotiate_compression(request.headers_mut()) {
             return refused;
         }
+        let _open = record
+            .method()
+            .filter(|it| delays_stop(it))
+            .map(|_| Arc::downgrade(&self.open_calls));
         let Ok(_reservation) = self.receive(record, request).await else {
             self.observers.metrics.pacing_refusals.inc();
             return status::status(&ferrite_node::Error::TooManyRequests).into_http();
@@ -322,6 +330,15 @@ impl Services {
         }
         caller.record().audit_result(error.as_ref());
     }
+}
+
+/// Clients repeat ranges and resume streams by themselves, and the other calls here can last for ever.
+fn delays_stop(method: &Method) -> bool {
+    method.call == CallType::Unary
+        && !matches!(
+            method.name,
+            "Range" | "Lock" | "Campaign" | "Defragment" | "MoveLeader"
+        )
 }
 
 fn can_change_keys(method: &Method) -> bool {

@@ -166,7 +166,14 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
             number = signals.recv() => outcome = Outcome::Signal(number),
         }
     }
-    stop_member(config, &node, [clients, watched], tracer, peers).await;
+    stop_member(
+        config,
+        &frontend.services,
+        [clients, watched],
+        tracer,
+        peers,
+    )
+    .await;
     Ok(outcome)
 }
 
@@ -337,11 +344,12 @@ fn spawn_background_tasks(config: &Config, supervisor: &Supervisor, node: &Node)
 /// Transfers the leadership, then stops the client servers, the node and the peer servers in this order.
 async fn stop_member(
     config: &Config,
-    node: &Node,
+    services: &ServiceParts,
     servers: [Option<ClientServer>; 2],
     tracer: Option<Arc<Tracer>>,
     peers: PeerServers,
 ) {
+    let node = &services.member.node;
     let (name, folder) = (&config.node.name, config.node.data_dir.display());
     let (peer_urls, client_urls) = (&config.node.peer_urls, &config.node.client_urls);
     tracing::info!(name, "data-dir" = %folder, "advertise-peer-urls" = ?peer_urls, "advertise-client-urls" = ?client_urls, "closing etcd server");
@@ -349,7 +357,7 @@ async fn stop_member(
     servers.iter().flatten().for_each(ClientServer::begin_stop);
     // Open watch streams would delay the end of their connections.
     node.watch_hub().close();
-    finish_writes(node).await;
+    finish_writes(node, &services.open_calls).await;
     let stopping = node.clone();
     let stopped = tokio::task::spawn_blocking(move || {
         servers.into_iter().flatten().for_each(ClientServer::stop);
@@ -369,10 +377,12 @@ async fn stop_member(
 }
 
 /// Waits for the writes in progress while they can succeed. A client repeats a read that is cut off, but not a write.
-async fn finish_writes(node: &Node) {
+async fn finish_writes(node: &Node, open_calls: &Arc<()>) {
     let config = node.config();
     let finished = async {
-        while node.has_open_writes() && node.status().leader() != ferrite_proto::MemberId::NONE {
+        while Arc::weak_count(open_calls) > 0
+            && node.status().leader() != ferrite_proto::MemberId::NONE
+        {
             tokio::time::sleep(config.tick).await;
         }
     };
@@ -479,6 +489,7 @@ impl Frontend {
         let services = ServiceParts {
             member,
             activity: Arc::default(),
+            open_calls: Arc::default(),
             memory,
             progress_interval: config.watch_progress_interval,
             warn_unary: config.warn_unary,

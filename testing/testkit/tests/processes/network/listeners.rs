@@ -417,6 +417,38 @@ async fn streams_on_a_connection_are_limited() {
     assert_eq!(wire.settings.get(&3), Some(&u32::MAX));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stop_waits_for_a_write_that_is_still_being_sent() {
+    let _turn = beside_others().await;
+    let cluster = one(&[]).await;
+    let member = cluster.member(0);
+    let mut wire = Wire::open(member.endpoint()).await;
+    wire.send(&frame(
+        wire::HEADERS,
+        wire::END_HEADERS,
+        1,
+        &call("/etcdserverpb.KV/Put", &[]),
+    ))
+    .await;
+    wire.begin(3, &call(RANGE, &[]), &message(false, KEY_A))
+        .await;
+    wire.answer(3).await;
+    let upload = async {
+        wire.next_of(GOAWAY).await.expect("the member stops");
+        // The slow link takes longer than the half second that other calls get.
+        tokio::time::sleep(Duration::from_millis(1_500)).await;
+        wire.send(&frame(
+            wire::DATA,
+            wire::END_STREAM,
+            1,
+            &message(false, KEY_A),
+        ))
+        .await;
+        assert_eq!(wire.answer(1).await.0["grpc-status"], "0");
+    };
+    tokio::join!(member.terminate(), upload);
+}
+
 fn ping() -> Vec<u8> {
     frame(PING, 0, 0, &[7; 8])
 }
