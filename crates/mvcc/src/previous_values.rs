@@ -35,7 +35,7 @@ impl Store {
     }
 
     /// Reads keys, each at its revision, so that the caches have them. Ends after `bytes_max`, or at a pair that is unreadable.
-    pub fn load_values(&self, keys: &[(Bytes, i64)], bytes_max: usize) {
+    pub fn load_values<'k>(&self, keys: impl Iterator<Item = &'k (Bytes, i64)>, bytes_max: usize) {
         let mut bytes = 0;
         for (key, revision) in keys {
             let options = RangeOptions {

@@ -34,3 +34,16 @@ pub async fn read<T: Send + 'static, R>(
     let _reservation = reserve();
     from_device(read).await
 }
+
+/// Like [`read`], but gives up when the device has taken `timeout`.
+pub async fn read_within<T: Send + 'static, R>(
+    timeout: std::time::Duration,
+    read: impl Fn() -> T + Send + 'static,
+    reserve: impl FnOnce() -> R,
+) -> Option<T> {
+    if let Some(result) = from_cache(&read) {
+        return Some(result);
+    }
+    let _reservation = reserve();
+    tokio::time::timeout(timeout, from_device(read)).await.ok()
+}

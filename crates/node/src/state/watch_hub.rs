@@ -5,7 +5,7 @@
 //! batches on its own serving thread, unless that needs the device.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_mvcc::{Changes, Error as StoreError, Event, History, Store};
@@ -25,19 +25,7 @@ const SLICE_EVENTS_MAX: usize = 1000;
 /// Most bytes of previous values that are loaded together. The smallest page cache holds them.
 const LOADED_BYTES_MAX: usize = 1 << 20;
 /// Time after which a stream gives a read of the device up. A watch has no deadline, and the other watchers of the stream wait too.
-const DEVICE_TIMEOUT: Duration = Duration::from_secs(5);
-
-async fn read_in_time<T: Send + 'static, R>(
-    read: impl Fn() -> T + Send + 'static,
-    reserve: impl FnOnce() -> R,
-) -> Result<T, WatchError> {
-    if let Some(result) = device_reads::from_cache(&read) {
-        return Ok(result);
-    }
-    let _reservation = reserve();
-    let result = tokio::time::timeout(DEVICE_TIMEOUT, device_reads::from_device(read)).await;
-    result.map_err(|_| WatchError::DiskStalled)
-}
+pub const DEVICE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Where the events of a revision come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -194,6 +182,7 @@ impl WatchHub {
         let id = state.registry.open();
         state.streams.insert(id, Arc::clone(&signal));
         WatchStream {
+            is_history_too_large: false,
             hub: self.clone(),
             id,
             signal,
@@ -229,6 +218,8 @@ fn wake(streams: Vec<Arc<Signal>>) {
 
 /// One watch stream.
 pub struct WatchStream {
+    /// The last revision that was read found no room.
+    is_history_too_large: bool,
     hub: WatchHub,
     id: StreamId,
     signal: Arc<Signal>,
@@ -317,24 +308,62 @@ impl WatchStream {
         budget: &impl StreamBudget,
     ) -> Result<Vec<Delivery>, WatchError> {
         loop {
-            budget.wait_for_room(Origin::Live).await;
-            let work = self.take_work(budget.allowance(Origin::Live))?;
-            let step = match work {
-                Work::CatchUp(plan) => {
-                    budget.wait_for_room(Origin::History).await;
-                    let bytes = budget.allowance(Origin::History).bytes;
-                    let read = self.history_of(&plan, bytes);
-                    let history = read_in_time(read, || budget.reserve(bytes)).await?;
-                    self.catch_up(plan, history, budget.allowance(Origin::History))?
-                }
-                work => self.perform(work)?,
-            };
-            match step {
-                Step::Deliver(deliveries) => return Ok(deliveries),
-                Step::Idle => self.signal.wait().await,
-                Step::Retry => {}
-                Step::TooLarge(origin) => budget.wait_for_large_room(origin).await,
+            let work = self.wait_for_work(budget).await?;
+            let deliveries = self.complete(work, budget).await?;
+            if !deliveries.is_empty() {
+                return Ok(deliveries);
             }
+        }
+    }
+
+    /// The first part of [`WatchStream::next_within`]. Its result must go to [`WatchStream::complete`].
+    ///
+    /// # Errors
+    /// The stream must end.
+    pub async fn wait_for_work(&mut self, budget: &impl StreamBudget) -> Result<Work, WatchError> {
+        if std::mem::take(&mut self.is_history_too_large) {
+            budget.wait_for_large_room(Origin::History).await;
+        }
+        loop {
+            budget.wait_for_room(Origin::Live).await;
+            match self.take_work(budget.allowance(Origin::Live))? {
+                Work::Idle => self.signal.wait().await,
+                Work::TooLarge => budget.wait_for_large_room(Origin::Live).await,
+                work @ Work::Deliver(_) => return Ok(work),
+                work @ Work::CatchUp(_) => {
+                    budget.wait_for_room(Origin::History).await;
+                    return Ok(work);
+                }
+            }
+        }
+    }
+
+    /// The second part, which may yield no delivery. A caller that interrupts it leaves a read behind, and begins another one.
+    ///
+    /// # Errors
+    /// The stream must end.
+    pub async fn complete(
+        &mut self,
+        work: Work,
+        budget: &impl StreamBudget,
+    ) -> Result<Vec<Delivery>, WatchError> {
+        let step = match work {
+            Work::CatchUp(plan) => {
+                let bytes = budget.allowance(Origin::History).bytes;
+                let (read, reserve) = (self.history_of(&plan, bytes), || budget.reserve(bytes));
+                let history = device_reads::read_within(DEVICE_TIMEOUT, read, reserve).await;
+                self.catch_up(
+                    plan,
+                    history.ok_or(WatchError::DiskStalled)?,
+                    budget.allowance(Origin::History),
+                )?
+            }
+            work => self.perform(work)?,
+        };
+        self.is_history_too_large = matches!(step, Step::TooLarge(_));
+        match step {
+            Step::Deliver(deliveries) => Ok(deliveries),
+            _ => Ok(Vec::new()),
         }
     }
 
@@ -428,7 +457,17 @@ impl WatchStream {
             }
         }
         let store = Arc::clone(&self.hub.0.store);
-        read_in_time(move || store.load_values(&keys, LOADED_BYTES_MAX), || ()).await
+        // A slow device loads fewer values, so that only one that hangs ends the stream.
+        let ends = Instant::now() + DEVICE_TIMEOUT / 2;
+        let load = move || {
+            store.load_values(
+                keys.iter().take_while(|_| Instant::now() < ends),
+                LOADED_BYTES_MAX,
+            )
+        };
+        device_reads::read_within(DEVICE_TIMEOUT, load, || ())
+            .await
+            .ok_or(WatchError::DiskStalled)
     }
 
     /// The previous value of an event; `None` if the key did not exist or the revision is compacted.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ferrite_mvcc::{Error, Event, EventValues, Page, PreviousValues, Store, field_bytes};
 use ferrite_node::failpoint_in_call;
 use ferrite_node::pacing::constants::WATCH_TURN_BYTES;
-use ferrite_node::state::watch_hub::WatchError;
+use ferrite_node::state::watch_hub::{DEVICE_TIMEOUT, WatchError};
 use ferrite_proto::etcdserverpb::WatchResponse;
 use ferrite_proto::mvccpb;
 use ferrite_watch::{Extent, MESSAGE_BYTES_MAX, MessageSizer};
@@ -16,7 +16,7 @@ use prost::Message as _;
 use tonic::Status;
 
 use super::CallBudget;
-use super::pieces::{Pieces, put_field_head};
+use super::pieces::{Pieces, Source, put_field_head};
 use super::response_stream::ResponseSender;
 use crate::grpc::own_body::{Outgoing, compress};
 use crate::grpc::request_body::{PREFIX_BYTES, put_prefix};
@@ -182,10 +182,12 @@ impl LargeEvents<'_> {
         page: Result<Page, Error>,
     ) -> Result<(), Status> {
         let page = page.map_err(unreadable)?;
-        pieces
-            .put_page(self.store, field, page)
-            .await
-            .map_err(unreadable)
+        let source = Source {
+            store: self.store,
+            timeout: DEVICE_TIMEOUT,
+            unreadable,
+        };
+        pieces.put_page(source, field, page).await
     }
 }
 

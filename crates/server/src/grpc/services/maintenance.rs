@@ -229,7 +229,9 @@ impl Maintenance for MaintenanceService {
             .map_or_else(String::new, |version| version.to_string());
         // Include entries that are applied but not yet written to the file.
         let view = run_blocking(move || {
-            node.flush();
+            if !node.flush() {
+                return Err(ferrite_node::Error::Stopped.to_string());
+            }
             node.engine().view().map_err(|error| error.to_string())
         })
         .await?

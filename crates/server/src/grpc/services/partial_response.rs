@@ -16,7 +16,7 @@ use prost::Message;
 use tonic::body::Body;
 use tonic::{Response, Status};
 
-use super::pieces::{Pieces, put_field_head};
+use super::pieces::{Pieces, Source, put_field_head};
 use super::response_stream::ResponseStream;
 use super::{CallBudget, long_reads};
 use crate::grpc::own_body::{OwnBody, trailers};
@@ -266,10 +266,13 @@ async fn send<T>(
             let page = pairs
                 .next_page(store, budget.piece_bytes())
                 .map_err(unreadable)?;
-            pieces
-                .put_page(store, number, page)
-                .await
-                .map_err(unreadable)?;
+            // The call ends at the deadline of its client.
+            let source = Source {
+                store,
+                timeout: std::time::Duration::MAX,
+                unreadable,
+            };
+            pieces.put_page(source, number, page).await?;
         }
     }
     pieces.flush().await;

@@ -5,14 +5,28 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ferrite_mvcc::{Error, Page, Store};
 use ferrite_node::channel::device_reads;
+use ferrite_node::state::watch_hub::WatchError;
 use prost::encoding::{WireType, encode_key, encode_varint};
+use tonic::Status;
 
 use super::CallBudget;
 use super::response_stream::ResponseSender;
+use crate::grpc::status;
 use crate::net::memory::{LARGE_BYTES, SMALL_BYTES};
 
 /// Most times that a large value is read for one response.
 const READS_MAX: usize = 32;
+
+/// Where a kind of call reads its pairs, and what it does if that fails.
+#[derive(Clone, Copy)]
+pub struct Source<'a> {
+    /// The store of the pairs.
+    pub store: &'a Arc<Store>,
+    /// How long one read may wait for the device.
+    pub timeout: std::time::Duration,
+    /// Returns the status for a pair that is unreadable.
+    pub unreadable: fn(Error) -> Status,
+}
 
 /// The bytes of a message that are not sent, and where they go.
 pub struct Pieces<'a, T> {
@@ -75,11 +89,11 @@ impl<'a, T> Pieces<'a, T> {
     /// A pair is unreadable.
     pub async fn put_page(
         &mut self,
-        store: &Arc<Store>,
+        from: Source<'_>,
         number: u32,
         page: Page,
-    ) -> Result<(), Error> {
-        let source = Arc::new((Arc::clone(store), page));
+    ) -> Result<(), Status> {
+        let source = Arc::new((Arc::clone(from.store), page));
         let (mut sent, mut has_room) = (0, self.sender.is_none());
         loop {
             let start = self.piece.len();
@@ -88,8 +102,11 @@ impl<'a, T> Pieces<'a, T> {
                 true => budget.keep_for_work(source.1.stored_bytes()),
                 false => budget.keep_for_work(SMALL_BYTES),
             };
-            let pairs = device_reads::read(move || shared.1.read(&shared.0), reserve).await?;
-            put_pairs(&mut self.piece, number, pairs);
+            let pairs =
+                device_reads::read_within(from.timeout, move || shared.1.read(&shared.0), reserve)
+                    .await;
+            let pairs = pairs.ok_or_else(|| status::watch_ended(&WatchError::DiskStalled))?;
+            put_pairs(&mut self.piece, number, pairs.map_err(from.unreadable)?);
             let length = self.piece.len() - start;
             let taken = match length - sent {
                 rest if rest <= LARGE_BYTES || has_room || self.budget.has_spare_room() => rest,

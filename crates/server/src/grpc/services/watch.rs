@@ -164,8 +164,9 @@ impl WatchService {
                         return Err(status);
                     }
                 },
-                deliveries = stream.next_within(&budget) => {
-                    let mut deliveries = deliveries.map_err(|error| status::watch_ended(&error))?;
+                work = stream.wait_for_work(&budget) => {
+                    let ended = |error| status::watch_ended(&error);
+                    let mut deliveries = stream.complete(work.map_err(ended)?, &budget).await.map_err(ended)?;
                     count_events(record, &deliveries);
                     let detached = watch_budget::detach(&call.budget, store, &mut deliveries);
                     let _taken = watch_budget::keep(&call.budget, &deliveries);
@@ -361,10 +362,11 @@ impl WatchService {
                 if let Some(events) = small {
                     WatchResponse { events, ..head }
                 } else {
-                    stream.load_previous(loaded).await.map_err(ended)?;
                     let node = &self.member.node;
                     let events = batch.selected_events(selection);
                     let previous = prev_kv.then(|| node.store().previous_values(events.clone()));
+                    // The values are pinned, so a compaction may pass meanwhile.
+                    stream.load_previous(loaded).await.map_err(ended)?;
                     let limit = node.config().max_request_bytes + FRAGMENT_OVERHEAD;
                     let large = LargeEvents {
                         store: node.store(),
