@@ -577,7 +577,8 @@ impl Wal {
         self.flush_if_full()
     }
 
-    fn flush(&mut self) -> Result<(), Error> {
+    /// Writes the buffered records, so that they survive the end of the process.
+    pub fn flush(&mut self) -> Result<(), Error> {
         if self.buffer.is_empty() {
             return Ok(());
         }

@@ -19,6 +19,7 @@ const UNSAFE: &[&str] = &[
     "testing/testkit/tests/operators/node.rs",
     "crates/os/src/linux.rs",
     "crates/os/src/macos.rs",
+    "crates/os/src/page_cache.rs",
     "crates/os/src/stdio.rs",
     "testing/bench/preload/frozen_clock.rs",
 ];

@@ -109,6 +109,7 @@ pub fn assemble<R>(
         config.join.as_ref().map(|_| &*config.peer_urls),
     );
     raft.ignore_members(removed);
+    raft.set_untouched(recovered.history.is_untouched());
     let log = LogStage::new(
         recovered.wal,
         snaps.clone(),

@@ -1,6 +1,6 @@
 //! Checks at a start that the log contains every entry that counts as committed.
 //!
-//! Ferrite applies only what its log has stored. etcd applies entries while it writes them, so after a crash its database can be
+//! Ferrite commits to its database only what its log has stored. etcd applies entries while it writes them, so after a crash its database can be
 //! ahead of its log, or of a tail that these entries replace. That cannot be told from a log that has lost entries.
 
 use ferrite_apply::AppliedPosition;

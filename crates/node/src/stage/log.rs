@@ -116,11 +116,12 @@ impl LogStage {
             persisted: Vec::with_capacity(batch.len()),
             ..Effects::default()
         };
-        let mut sync = false;
+        let (mut sync, mut has_lone_commit) = (false, false);
         for input in batch.drain(..) {
             match input {
                 Input::Persist(job) => {
                     sync |= job.must_sync;
+                    has_lone_commit |= job.responses.is_empty();
                     failpoint("raftBeforeSave");
                     self.persist(job, &mut effects)?;
                 }
@@ -156,6 +157,9 @@ impl LogStage {
             }
             self.durable_index = self.wal.last_index();
             failpoint("raftAfterSave");
+        } else if has_lone_commit {
+            // With `--force-new-cluster`, etcd drops the entries beyond the commit index that it finds.
+            self.wal.flush()?;
         }
         let (written, synced) = (self.wal.last_index(), self.durable_index);
         invariant!(

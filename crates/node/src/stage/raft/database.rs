@@ -58,6 +58,7 @@ impl<R> RaftStage<R> {
             Some(report) => {
                 report.write_ticks < self.params.election_ticks
                     && !self.databases.waiting.contains(&id)
+                    && (self.keeps_up(id) || self.witnesses.ids.contains(&id))
             }
             None => false,
         }
@@ -134,11 +135,12 @@ impl<R> RaftStage<R> {
         }
     }
 
+    /// Once it refuses entries, the member may need a snapshot and so its disk to return. So it also uses the share for transfers.
     fn fills_share(&self) -> bool {
         let newest = self.raw.storage().log().iter().rev();
         let waiting = newest.take_while(|it| Some(it.index) > self.databases.waits_at);
         // The queue of the apply stage has a second copy of each entry, which shares its data.
         let bytes: usize = waiting.map(|it| it.data.len() + 2 * size_of_val(it)).sum();
-        bytes as u64 >= self.params.log_bytes_max
+        bytes as u64 >= self.params.catch_up.bytes
     }
 }

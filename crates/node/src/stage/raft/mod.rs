@@ -311,6 +311,8 @@ pub struct RaftStage<R> {
     /// The members whose messages are dropped; see [`Self::ignore_members`].
     ignored: BTreeSet<MemberId>,
     restraint: Restraint,
+    /// See [`Self::set_untouched`].
+    is_untouched: bool,
     fault_told: bool,
 }
 
@@ -352,6 +354,7 @@ impl<R> RaftStage<R> {
             read_context,
             ignored: BTreeSet::new(),
             restraint: Restraint::None,
+            is_untouched: false,
             fault_told: false,
         }
     }
@@ -583,6 +586,7 @@ impl<R> RaftStage<R> {
     fn persisted(&mut self, done: Persisted, effects: &mut Effects<R>) {
         self.disks.own.writes.end(!done.entries.is_empty());
         self.unstored.end_write(&done.entries);
+        self.is_untouched &= done.entries.is_empty() && done.snapshot.is_none();
         // A stall has ended, and the acknowledgement of this write may complete a transfer before the next tick.
         self.raw
             .set_campaign_allowed(self.restraint == Restraint::None);

@@ -157,8 +157,14 @@ impl<R> RaftStage<R> {
         }
     }
 
+    /// Tells whether the log has only the entries of a bootstrap or a restore. Proposals then wait until it has stored one of a leader:
+    /// the first publishes this member, and after a crash the others would take a published member with such a log for a second one.
+    pub fn set_untouched(&mut self, is_untouched: bool) {
+        self.is_untouched = is_untouched;
+    }
+
     pub(super) fn flush_proposals(&mut self, effects: &mut Effects<R>) {
-        if !self.knows_leader() || self.is_transferring() {
+        if !self.knows_leader() || self.is_transferring() || self.is_untouched {
             for proposal in self.proposals.drain(..) {
                 if self.held.len() >= HELD_PROPOSALS_MAX {
                     self.held.pop_front();

@@ -179,7 +179,7 @@ async fn a_follower_that_cannot_commit_takes_no_more_entries_and_returns() {
     let cluster = cold_cluster().await;
     let (member, leader, value) = (cluster.member(1), cluster.client(0), "v".repeat(1_000_000));
     hang(member);
-    for _ in 0..20 {
+    for _ in 0..40 {
         put(&leader, "key", &value).await;
     }
     member.await_log(SENDS_AWAY).await;
@@ -223,7 +223,7 @@ async fn a_member_that_the_quorum_needs_goes_on_storing_entries() {
         cluster.leader().await == 1
     })
     .await;
-    for _ in 0..20 {
+    for _ in 0..40 {
         put(&other, "key", &value).await;
     }
     // This takes the request timeout, in which a spare member would have stood aside.
@@ -249,4 +249,26 @@ async fn a_watch_stream_that_waits_for_the_device_ends_so_that_its_client_can_mo
         let status = end.expect("the stream ends").expect_err("no event");
         assert_eq!(status.code(), tonic::Code::Unavailable, "{status}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_previous_value_outlasts_a_compaction_during_its_read() {
+    let _turn = beside_others().await;
+    let cluster = cold_cluster().await;
+    let (member, client) = (cluster.member(1), cluster.client(1));
+    let mut events = watch(&client, "cold1", 0).await;
+    hang(member);
+    let revision = put(&client, "cold1", "new").await;
+    wait_until("the stream waits", async || {
+        member.disk().hanging_calls() > 0
+    })
+    .await;
+    client
+        .kv()
+        .compact(requests::compaction(revision))
+        .await
+        .expect("a compaction");
+    resume(member);
+    let previous = next(&mut events).await.events.remove(0).prev_kv;
+    assert_eq!(previous.expect("a pair").value, cold_value());
 }

@@ -212,3 +212,38 @@ async fn compacted_writes_that_wait_for_the_disk_raise_no_alarm() {
         put(&cluster.client(1), "key", "v").await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_member_that_is_killed_during_its_first_sync_returns() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().members(3).build();
+    cluster.members()[..2].iter().for_each(|it| it.start());
+    put_until_accepted(&cluster.client(0), "key").await;
+    let member = cluster.member(2);
+    member.start_once_in(&[("GOFAIL_FAILPOINTS", "walBeforeSync=pause")], &[]);
+    member.await_log("The cluster has no disk to spare").await;
+    member.kill9();
+    member.start();
+    cluster.member(0).kill9();
+    put_until_accepted(&cluster.client(2), "after").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn etcd_can_force_a_killed_member_without_losing_its_last_write() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().start().await;
+    let member = cluster.member(0);
+    member.await_log("cluster version is updated").await;
+    put(&cluster.client(0), "key", "last").await;
+    // The commit index is written at the next tick, which nothing reports.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    member.kill9();
+    member.start_as_with(Etcd, &["--force-new-cluster"]);
+    member.ready(ferrite_testkit::WAIT_TIMEOUT).await;
+    assert_eq!(
+        get(&cluster.client(0), "key").await.as_deref(),
+        Some("last")
+    );
+}
