@@ -41,20 +41,8 @@ pub enum Error {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// These endpoints serve different clusters.
-    #[error("{0} and {1} lead to two clusters; nothing is saved until --endpoints names only one")]
+    #[error("{0} and {1} lead to two clusters; correct --endpoints, and start the run again")]
     TwoClusters(String, String),
-    /// Too few endpoints show that another cluster has replaced that of the backup.
-    #[error(
-        "the backup is of the cluster {previous:x}, and only {agreeing} of {count} endpoints answer for another one; if that has replaced it, name only its members in --endpoints"
-    )]
-    UnconfirmedCluster {
-        /// The cluster of the last series.
-        previous: u64,
-        /// The number of endpoints that answer for the other cluster.
-        agreeing: usize,
-        /// The number of all endpoints.
-        count: usize,
-    },
     /// The address of a backup is invalid.
     #[error("{place}: {reason}")]
     Place {

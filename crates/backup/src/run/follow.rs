@@ -337,6 +337,10 @@ impl Follower {
             Ok(now) => now,
             Err(status) => return Ended::Broken(Some(status)),
         };
+        if let Err(error) = context.agreement.check().await {
+            context.status.failed(&error);
+            return Ended::Broken(None);
+        }
         if let Some(reason) = self.is_replaced(now) {
             return Ended::Interrupted(reason);
         }

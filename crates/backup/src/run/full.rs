@@ -45,6 +45,7 @@ pub async fn prepare(context: Context, last: Position, now: Moment) -> Result<Pr
     // A snapshot names no cluster, so its connection is asked before and after it.
     let member = origin::connect_to_member(&context.client, last.cluster_id).await?;
     let mut snapshot = receive(&context, &member).await?;
+    context.agreement.check().await?;
     if origin::current_of(&member, last.cluster_id)
         .await?
         .raft_term

@@ -9,6 +9,7 @@
 //! After the start, an error of the store or the cluster never ends a run: it is reported, and the operation is
 //! repeated.
 
+mod agreement;
 mod backoff;
 mod check;
 mod clock;
@@ -64,6 +65,7 @@ pub struct Settings {
 #[derive(Clone)]
 pub(crate) struct Context {
     pub client: Client,
+    agreement: agreement::Agreement,
     pub storage: Storage,
     pub settings: Settings,
     pub work: WorkDir,
@@ -99,6 +101,7 @@ pub async fn run(
         (folder, dir) => WorkDir::new(dir.or(folder)),
     };
     let context = Context {
+        agreement: agreement::Agreement::of(&client),
         client,
         work,
         storage,
@@ -109,6 +112,12 @@ pub async fn run(
     };
     // Fail now if the address or the credentials are wrong. Later errors are only reported.
     owner::refuse_plain_text(&context).await?;
+    let stop = async {
+        tokio::select! {
+         () = stop => {}
+         () = compare_regularly(&context) => {}
+        }
+    };
     tokio::pin!(stop);
     loop {
         let state = tokio::select! {
@@ -121,6 +130,16 @@ pub async fn run(
                 "warn",
                 "another `backup run` has taken over this backup; waiting until it ends",
             ),
+        }
+    }
+}
+
+/// Notices a second cluster while the first one runs. During an outage, it would look like a restore.
+async fn compare_regularly(context: &Context) {
+    loop {
+        tokio::time::sleep(context.settings.every.max(Duration::from_secs(1))).await;
+        if let Err(error) = context.agreement.check().await {
+            context.status.failed(&error);
         }
     }
 }

@@ -13,42 +13,8 @@ use crate::database;
 use crate::error::Error;
 use crate::state::Sums;
 
-/// Time in which an endpoint must answer to be compared with the others. One that is down must not hold up the backup.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// Time after which the next endpoint is asked too.
 const NEXT_ENDPOINT_DELAY: Duration = Duration::from_millis(200);
-
-/// Checks that a series may follow the cluster `chosen`, after one of the cluster `previous`. A restore takes the newest series, so no
-/// endpoint may serve another cluster, and a change needs most endpoints: the previous cluster may only be down.
-pub async fn compare_endpoints(client: &Client, chosen: u64, previous: u64) -> Result<(), Error> {
-    let count = client.channel().config().endpoints.len();
-    if count < 2 {
-        return Ok(());
-    }
-    let mut questions = JoinSet::new();
-    for endpoint in client.channel().config().endpoints.clone() {
-        let client = client.at(&endpoint).ok();
-        questions.spawn(async move {
-            let answer = tokio::time::timeout(ANSWER_TIMEOUT, follow::current(&client?)).await;
-            Some((answer.ok()?.ok()?.cluster_id, endpoint))
-        });
-    }
-    let mut answers = Vec::from_iter(questions.join_all().await.into_iter().flatten());
-    answers.sort();
-    let agreeing = answers.iter().filter(|it| it.0 == chosen).count();
-    match &answers[..] {
-        [(first_id, first), .., (last_id, last)] if first_id != last_id => {
-            Err(Error::TwoClusters(first.clone(), last.clone()))
-        }
-        _ if [0, chosen].contains(&previous) || 2 * agreeing > count => Ok(()),
-        _ => Err(Error::UnconfirmedCluster {
-            previous,
-            agreeing,
-            count,
-        }),
-    }
-}
 
 /// Returns a client with one connection to this cluster. The first endpoint is chosen at
 /// random, so that a member that cannot send a snapshot is not asked each time.

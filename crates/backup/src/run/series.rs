@@ -1,7 +1,7 @@
 //! Chooses the series of a session: continues the last one, or begins a new one if that is impossible.
 
+use super::Context;
 use super::follow::{self, Current, Position};
-use super::{Context, origin};
 use crate::catalog::Catalog;
 use crate::error::Error;
 use crate::moment::Moment;
@@ -33,9 +33,8 @@ pub async fn start(
     interrupted: Option<String>,
 ) -> Result<Start, Error> {
     let now = follow::current(&context.client).await?;
+    context.agreement.check().await?;
     let catalog = Catalog::read(&context.storage).await?;
-    let previous = catalog.latest().map_or(0, |(series, _)| series.cluster_id);
-    origin::compare_endpoints(&context.client, now.cluster_id, previous).await?;
     let reason = match (interrupted, catalog.latest().zip(catalog.series.last())) {
         (Some(reason), _) => Some(reason),
         (None, None) => None,

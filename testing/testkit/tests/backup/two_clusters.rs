@@ -16,21 +16,27 @@ fn backup_of_both(own: &Cluster, other: &Cluster) -> Backup {
 async fn no_series_begins_while_two_clusters_answer() {
     let ((own, _), (other, _)) = (one_member().await, one_member().await);
     let backup = backup_of_both(&own, &other);
-    let running = backup.start_until("lead to two clusters").await;
+    let _running = backup.start_until("lead to two clusters").await;
     assert!(backup.files("full-").is_empty());
-    other.member(0).kill9();
-    running.logs("saved a full snapshot").await;
-    // An outage does not move the backup to the other cluster.
-    own.member(0).kill9();
-    other.member(0).start();
-    running.logs("only 1 of 2 endpoints").await;
-    assert_eq!(backup.files("full-").len(), 1);
 }
 
-/// The copy has the same IDs, and the same revision with another value.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_snapshot_of_a_copy_does_not_enter_the_series() {
+async fn a_cluster_that_answers_only_after_the_end_of_the_first_one_gets_a_new_series() {
+    let ((own, _), recovered) = (one_member().await, Cluster::builder().build());
+    let backup = backup_of_both(&own, &recovered);
+    let _running = backup.start().await;
+    own.member(0).kill9();
+    recovered.start_all().await;
+    backup
+        .saved(put(&recovered.client(0), "key", "recovered").await)
+        .await;
+}
+
+/// The copy has the same IDs, and continues the saved revision.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_does_not_enter_the_backup_even_during_an_outage() {
     let ((own, client), copy) = (one_member().await, Cluster::builder().build());
+    put(&client, "key", "own").await;
     own.member(0).terminate().await;
     let arguments = [
         "-aT".as_ref(),
@@ -42,28 +48,21 @@ async fn the_snapshot_of_a_copy_does_not_enter_the_series() {
     copy.start_all().await;
     put(&copy.client(0), "key", "copy").await;
     copy.member(0).kill9();
-    put(&client, "key", "own").await;
     let backup = backup_of_both(&own, &copy);
     let running = backup.start().await;
     copy.start_all().await;
-    // Changes of roles cause snapshots, and leave the revision as it is.
-    let number = std::cell::Cell::new(0);
-    wait_until("a snapshot of the copy is refused", async || {
-        number.set(number.get() + 1);
-        for cluster in [&own, &copy] {
-            let role = ferrite_testkit::pb::AuthRoleAddRequest {
-                name: number.get().to_string(),
-            };
-            cluster
-                .client(0)
-                .auth()
-                .role_add(role)
-                .await
-                .expect("a role");
-        }
-        running
-            .log()
-            .contains("from another cluster than the saved changes")
+    running.logs("lead to two clusters").await;
+    own.member(0).kill9();
+    running.logs("the watch was interrupted").await;
+    // Each comparison, and each attempt to open the watch, reads at the copy.
+    let ranges = async || {
+        let address: std::net::SocketAddr = copy.member(0).address().parse().expect("an address");
+        let page = crate::health::page(address.port(), "/metrics");
+        ferrite_testkit::sample_value(&page, "etcd_mvcc_range_total").unwrap_or(0.0)
+    };
+    let before = ranges().await;
+    wait_until("the run has tried the copy", async || {
+        ranges().await > before + 100.0
     })
     .await;
     running.terminate().await;

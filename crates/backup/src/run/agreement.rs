@@ -1,0 +1,97 @@
+//! Compares the endpoints with each other. If two lead to different clusters, nothing shows which of them the user wants to keep: a copy
+//! has the same ID and the same past. So the run opens no watch, takes no snapshot and begins no series until those two agree.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ferrite_client::{Client, Status};
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+
+use super::follow;
+use crate::error::Error;
+
+/// Time in which an endpoint must answer to be compared with the others. One that is down must not hold up the backup.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The endpoints, and the positions of two that have disagreed.
+#[derive(Clone)]
+pub struct Agreement {
+    client: Client,
+    conflict: Arc<Mutex<Option<[usize; 2]>>>,
+}
+
+impl Agreement {
+    /// Prepares the comparisons for the endpoints of this client.
+    pub fn of(client: &Client) -> Self {
+        Self {
+            client: client.clone(),
+            conflict: Arc::default(),
+        }
+    }
+
+    /// Fails if two endpoints disagree, or have done so and have not both answered since. The silent one may be the right one.
+    pub async fn check(&self) -> Result<(), Error> {
+        let endpoints = &self.client.channel().config().endpoints;
+        if endpoints.len() < 2 {
+            return Ok(());
+        }
+        // A kept connection could still wait for its next attempt when a watch reaches that endpoint.
+        let clients = Vec::from_iter(endpoints.iter().flat_map(|it| self.client.at(it)));
+        let compared = compare(&clients).await;
+        let mut conflict = self.conflict.lock();
+        *conflict = match compared {
+            Ok(agreeing) => conflict.filter(|pair| !pair.iter().all(|it| agreeing.contains(it))),
+            Err(pair) => Some(pair),
+        };
+        match conflict.map(|pair| pair.map(|at| endpoints[at].clone())) {
+            Some([one, other]) => Err(Error::TwoClusters(one, other)),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns the endpoints that agree, or two that do not. In one cluster, a linearizable read has every revision that an earlier
+/// one had, with the same changes.
+async fn compare(clients: &[Client]) -> Result<Vec<usize>, [usize; 2]> {
+    let current = |client| async move { follow::current(&client).await };
+    let first = ask(clients, 0..clients.len(), current).await;
+    let Some(&(newest_at, newest)) = first.iter().max_by_key(|it| it.1.revision) else {
+        return Ok(Vec::new());
+    };
+    let second = ask(clients, positions(&first), current).await;
+    for (at, now) in &second {
+        if now.cluster_id != newest.cluster_id || now.revision < newest.revision {
+            return Err([newest_at, *at]);
+        }
+    }
+    let changes = |client| async move { follow::sums_of(&client, newest.revision).await };
+    let third = ask(clients, positions(&second), changes).await;
+    // A compaction can remove the deletions of a revision, or all of it.
+    let mut known = third
+        .iter()
+        .filter_map(|(at, sums)| Some((*at, sums.as_ref()?.puts)));
+    if let Some((one, puts)) = known.next()
+        && let Some((other, _)) = known.find(|it| it.1 != puts)
+    {
+        return Err([one, other]);
+    }
+    Ok(positions(&third))
+}
+
+async fn ask<T: Send + 'static, F: Future<Output = Result<T, Status>> + Send + 'static>(
+    clients: &[Client],
+    endpoints: impl IntoIterator<Item = usize>,
+    question: impl Fn(Client) -> F,
+) -> Vec<(usize, T)> {
+    let mut questions = JoinSet::new();
+    for at in endpoints {
+        let answer = tokio::time::timeout(ANSWER_TIMEOUT, question(clients[at].clone()));
+        questions.spawn(async move { Some((at, answer.await.ok()?.ok()?)) });
+    }
+    questions.join_all().await.into_iter().flatten().collect()
+}
+
+fn positions<T>(answers: &[(usize, T)]) -> Vec<usize> {
+    answers.iter().map(|it| it.0).collect()
+}
