@@ -81,7 +81,7 @@ pub struct ServiceParts {
     /// Traces requests; `None` if tracing is disabled.
     pub tracer: Option<Arc<Tracer>>,
     /// Each call that a stop waits for holds a weak reference to this.
-    pub open_calls: Arc<()>,
+    pub unfinished: Arc<()>,
 }
 
 /// The gRPC services of one serving thread.
@@ -93,7 +93,7 @@ pub struct Services {
     /// All services, the most frequently called first.
     routes: Vec<Route>,
     receive_max: usize,
-    open_calls: Arc<()>,
+    unfinished: Arc<()>,
 }
 
 type LibraryCall = BoxFuture<Response<Body>, Infallible>;
@@ -197,7 +197,7 @@ impl Services {
             }),
             tracer: parts.tracer.clone(),
             receive_max: max,
-            open_calls: Arc::clone(&parts.open_calls),
+            unfinished: Arc::clone(&parts.unfinished),
         }
     }
 
@@ -265,7 +265,7 @@ impl Services {
         let _open = record
             .method()
             .filter(|it| delays_stop(it))
-            .map(|_| Arc::downgrade(&self.open_calls));
+            .map(|_| Arc::downgrade(&self.unfinished));
         let Ok(_reservation) = self.receive(record, request).await else {
             self.observers.metrics.pacing_refusals.inc();
             return status::status(&ferrite_node::Error::TooManyRequests).into_http();

@@ -73,6 +73,8 @@ pub struct ServerOptions {
     pub thread_loads: ThreadLoads,
     /// Counts the memory of the connections. It is shared with the other listeners of the process.
     pub memory: Arc<ClientMemory>,
+    /// Each connection holds a weak reference to this, except while it is closing and silent.
+    pub unfinished: Arc<()>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -184,6 +186,7 @@ impl ClientServer {
                 calls: options.limits,
                 load: options.thread_loads.add(&name),
                 memory: Arc::clone(&options.memory),
+                unfinished: Arc::clone(&options.unfinished),
             };
             let stopped = stopped.clone();
             let runtime = tokio::runtime::Builder::new_current_thread()
@@ -293,6 +296,7 @@ struct Server<H> {
     calls: GrpcLimits,
     load: Arc<ThreadLoad>,
     memory: Arc<ClientMemory>,
+    unfinished: Arc<()>,
 }
 
 impl<H> Clone for Server<H> {
@@ -302,6 +306,7 @@ impl<H> Clone for Server<H> {
             calls: self.calls,
             load: Arc::clone(&self.load),
             memory: Arc::clone(&self.memory),
+            unfinished: Arc::clone(&self.unfinished),
         }
     }
 }
@@ -392,7 +397,7 @@ async fn serve_connection<H: RequestHandler>(
     let remote = RemoteAddr(remote.into());
     let connection_memory = server.memory.connection(&activity, Arc::clone(&remote.0));
     let afterwards = UpgradeTask::default();
-    let load = Arc::clone(&server.load);
+    let (load, unfinished) = (Arc::clone(&server.load), Arc::clone(&server.unfinished));
     let (later, account) = (afterwards.clone(), Arc::clone(&connection_memory));
     let service = service_fn(move |mut request: Request<Incoming>| -> ServeFuture {
         let call = activity.begin(Instant::now());
@@ -427,7 +432,7 @@ async fn serve_connection<H: RequestHandler>(
             let connection = http.serve_client(stream, service).with_upgrades();
             run_to_end(
                 connection,
-                slot,
+                (slot, &unfinished),
                 stopped.clone(),
                 Future::poll,
                 |connection| connection.graceful_shutdown(),
@@ -459,7 +464,7 @@ async fn serve_connection<H: RequestHandler>(
             let connection = builder.serve_connection(TokioIo::new(stream), service);
             run_to_end(
                 connection,
-                slot,
+                (slot, &unfinished),
                 stopped,
                 |mut connection, cx| {
                     account.write_turns.begin_turn();
@@ -494,7 +499,7 @@ fn insert_tls_info(request: &mut Request<Incoming>, caller: Option<&TlsConnectIn
 /// a window update with a reset, which discards the responses that are still under way.
 async fn run_to_end<C, E>(
     connection: C,
-    slot: &ConnectionSlot,
+    (slot, unfinished): (&ConnectionSlot, &Arc<()>),
     mut stopped: watch::Receiver<Phase>,
     mut poll: impl FnMut(Pin<&mut C>, &mut TaskContext<'_>) -> Poll<C::Output>,
     send_goaway: impl FnOnce(Pin<&mut C>),
@@ -503,6 +508,7 @@ async fn run_to_end<C, E>(
     C: Future<Output = Result<(), E>>,
 {
     let mut connection = pin!(connection);
+    let mut is_active = Some(Arc::downgrade(unfinished));
     tokio::select! {
         _ended = poll_fn(|cx| poll(connection.as_mut(), cx)) => return,
         // `is_ok` drops the `Ref` at once: it holds the channel's read lock.
@@ -518,6 +524,18 @@ async fn run_to_end<C, E>(
             let _closed = tokio::io::copy(&mut late_input, &mut tokio::io::sink()).await;
         }
     };
+    // Only the timer and traffic wake this task. So a request or a response on a slow link delays a stop, and an idle stream does not.
+    let (mut ended, mut silence) = (pin!(ended), Box::pin(tokio::time::sleep(SHUTDOWN_GRACE)));
+    let ended = poll_fn(|cx| {
+        if is_active.take_if(|_| silence.is_elapsed()).is_none() {
+            is_active = Some(Arc::downgrade(unfinished));
+            silence
+                .as_mut()
+                .reset(tokio::time::Instant::now() + SHUTDOWN_GRACE);
+            let _pending = silence.as_mut().poll(cx);
+        }
+        ended.as_mut().poll(cx)
+    });
     let grace = async {
         end_of_drain(&mut stopped).await;
         tokio::time::sleep(SHUTDOWN_GRACE).await;

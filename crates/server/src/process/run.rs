@@ -357,7 +357,7 @@ async fn stop_member(
     servers.iter().flatten().for_each(ClientServer::begin_stop);
     // Open watch streams would delay the end of their connections.
     node.watch_hub().close();
-    finish_writes(node, &services.open_calls).await;
+    finish_writes(node, &services.unfinished).await;
     let stopping = node.clone();
     let stopped = tokio::task::spawn_blocking(move || {
         servers.into_iter().flatten().for_each(ClientServer::stop);
@@ -376,14 +376,14 @@ async fn stop_member(
     tracing::info!(name, "data-dir" = %folder, "advertise-peer-urls" = ?peer_urls, "advertise-client-urls" = ?client_urls, "closed etcd server");
 }
 
-/// Waits for the writes in progress while they can succeed. A client repeats a read that is cut off, but not a write.
-async fn finish_writes(node: &Node, open_calls: &Arc<()>) {
+/// Waits for open writes and for connections with traffic, while there is a leader. A client repeats a read that is cut off, but not a write.
+async fn finish_writes(node: &Node, unfinished: &Arc<()>) {
     let config = node.config();
     let finished = async {
-        while Arc::weak_count(open_calls) > 0
+        while Arc::weak_count(unfinished) > 0
             && node.status().leader() != ferrite_proto::MemberId::NONE
         {
-            tokio::time::sleep(config.tick).await;
+            tokio::time::sleep(config.tick / 10).await;
         }
     };
     let _timed_out = tokio::time::timeout(config.request_timeout(), finished).await;
@@ -489,7 +489,7 @@ impl Frontend {
         let services = ServiceParts {
             member,
             activity: Arc::default(),
-            open_calls: Arc::default(),
+            unfinished: Arc::default(),
             memory,
             progress_interval: config.watch_progress_interval,
             warn_unary: config.warn_unary,
@@ -525,6 +525,7 @@ impl Frontend {
             connection_limit,
             thread_loads: self.http.thread_loads.clone(),
             memory: Arc::clone(&self.services.memory),
+            unfinished: Arc::clone(&self.services.unfinished),
         };
         ClientServer::start(listeners, &options, || Handler {
             services: Services::new(&self.services),

@@ -423,28 +423,29 @@ async fn a_stop_waits_for_a_write_that_is_still_being_sent() {
     let cluster = one(&[]).await;
     let member = cluster.member(0);
     let mut wire = Wire::open(member.endpoint()).await;
-    wire.send(&frame(
-        wire::HEADERS,
-        wire::END_HEADERS,
-        1,
-        &call("/etcdserverpb.KV/Put", &[]),
-    ))
-    .await;
-    wire.begin(3, &call(RANGE, &[]), &message(false, KEY_A))
+    wire.begin(1, &call(RANGE, &[]), &message(false, KEY_A))
         .await;
-    wire.answer(3).await;
+    wire.answer(1).await;
     let upload = async {
         wire.next_of(GOAWAY).await.expect("the member stops");
+        // The client has sent this before it got the GOAWAY.
+        wire.send(&frame(
+            wire::HEADERS,
+            wire::END_HEADERS,
+            3,
+            &call("/etcdserverpb.KV/Put", &[]),
+        ))
+        .await;
         // The slow link takes longer than the half second that other calls get.
         tokio::time::sleep(Duration::from_millis(1_500)).await;
         wire.send(&frame(
             wire::DATA,
             wire::END_STREAM,
-            1,
+            3,
             &message(false, KEY_A),
         ))
         .await;
-        assert_eq!(wire.answer(1).await.0["grpc-status"], "0");
+        assert_eq!(wire.answer(3).await.0["grpc-status"], "0");
     };
     tokio::join!(member.terminate(), upload);
 }
