@@ -166,14 +166,7 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
             number = signals.recv() => outcome = Outcome::Signal(number),
         }
     }
-    stop_member(
-        config,
-        &frontend.services,
-        [clients, watched],
-        tracer,
-        peers,
-    )
-    .await;
+    stop_member(config, &frontend, [clients, watched], tracer, peers).await;
     Ok(outcome)
 }
 
@@ -344,12 +337,12 @@ fn spawn_background_tasks(config: &Config, supervisor: &Supervisor, node: &Node)
 /// Transfers the leadership, then stops the client servers, the node and the peer servers in this order.
 async fn stop_member(
     config: &Config,
-    services: &ServiceParts,
+    frontend: &Frontend,
     servers: [Option<ClientServer>; 2],
     tracer: Option<Arc<Tracer>>,
     peers: PeerServers,
 ) {
-    let node = &services.member.node;
+    let node = &frontend.http.node;
     let (name, folder) = (&config.node.name, config.node.data_dir.display());
     let (peer_urls, client_urls) = (&config.node.peer_urls, &config.node.client_urls);
     tracing::info!(name, "data-dir" = %folder, "advertise-peer-urls" = ?peer_urls, "advertise-client-urls" = ?client_urls, "closing etcd server");
@@ -357,7 +350,7 @@ async fn stop_member(
     servers.iter().flatten().for_each(ClientServer::begin_stop);
     // Open watch streams would delay the end of their connections.
     node.watch_hub().close();
-    finish_writes(node, &services.unfinished).await;
+    finish_writes(node, &frontend.services.unfinished).await;
     let stopping = node.clone();
     let stopped = tokio::task::spawn_blocking(move || {
         servers.into_iter().flatten().for_each(ClientServer::stop);

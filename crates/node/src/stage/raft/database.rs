@@ -3,7 +3,7 @@
 //! Each follower tells its leader that it waits, and the leader tells each follower whether a quorum without it does not. Only such a
 //! spare follower stands aside: it sends its clients away, and takes no more entries than its memory holds. A leader hands over first.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId};
@@ -24,6 +24,8 @@ pub(super) struct Databases {
     /// For how many ticks the others could have gone on without this member. Equally slow disks are seldom all idle for long.
     spare_ticks: usize,
     is_full: bool,
+    /// The commit index at each tick of the last two election timeouts. A follower that lacks the oldest does not keep up.
+    commits: VecDeque<LogIndex>,
     /// For a leader: the followers that wait.
     waiting: BTreeSet<MemberId>,
 }
@@ -58,7 +60,9 @@ impl<R> RaftStage<R> {
             Some(report) => {
                 report.write_ticks < self.params.election_ticks
                     && !self.databases.waiting.contains(&id)
-                    && (self.keeps_up(id) || self.witnesses.ids.contains(&id))
+                    && self.raw.progress().any(|(of, it)| {
+                        of == id && Some(&it.matched) >= self.databases.commits.front()
+                    })
             }
             None => false,
         }
@@ -116,6 +120,10 @@ impl<R> RaftStage<R> {
             applied.is_some() && applied == state.waits_at,
         );
         state.waits_at = applied;
+        if state.commits.len() >= 2 * self.params.election_ticks {
+            state.commits.pop_front();
+        }
+        state.commits.push_back(self.leadership.committed);
         state.is_spare &= has_leader && !leads;
         count(
             &mut state.spare_ticks,

@@ -272,3 +272,20 @@ async fn a_previous_value_outlasts_a_compaction_during_its_read() {
     let previous = next(&mut events).await.events.remove(0).prev_kv;
     assert_eq!(previous.expect("a pair").value, cold_value());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slower_third_member_does_not_keep_the_clients_at_the_stalled_one() {
+    let _turn = beside_others().await;
+    let cluster = cold_cluster().await;
+    let (member, leader) = (cluster.member(1), cluster.client(0));
+    cluster
+        .member(2)
+        .set_sync_time(std::time::Duration::from_millis(500));
+    hang(member);
+    calls::txn(&leader, compare_cold_value()).await;
+    wait_until(SENDS_AWAY, async || {
+        put(&leader, "key", "v").await;
+        member.log_contains(SENDS_AWAY)
+    })
+    .await;
+}
