@@ -63,6 +63,9 @@ pub struct State {
     pub cluster_id: u64,
     /// The highest term of the cluster so far.
     pub raft_term: u64,
+    /// Two endpoints that have led to different clusters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conflict: Option<[String; 2]>,
     /// CRC-32C of the `state.json` that this state supersedes. With another content, that file is the newer one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub supersedes: Option<u32>,

@@ -1,54 +1,47 @@
 //! Compares the endpoints with each other. If two lead to different clusters, nothing shows which of them the user wants to keep: a copy
-//! has the same ID and the same past. So the run opens no watch, takes no snapshot and begins no series until those two agree.
+//! has the same ID and the same past. So the run follows no new watch, takes no snapshot and begins no series until those two agree.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_client::{Client, Status};
-use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
-use super::follow;
+use super::{Context, follow};
 use crate::error::Error;
 
 /// Time in which an endpoint must answer to be compared with the others. One that is down must not hold up the backup.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The endpoints, and the positions of two that have disagreed.
-#[derive(Clone)]
-pub struct Agreement {
-    client: Client,
-    conflict: Arc<Mutex<Option<[usize; 2]>>>,
+/// Takes over the conflict that an earlier run has stored, unless the user has removed one of its endpoints.
+pub fn recall(context: &Context, stored: Option<&[String; 2]>) {
+    let endpoints = &context.client.channel().config().endpoints;
+    if let Some(pair) = stored.filter(|pair| pair.iter().all(|it| endpoints.contains(it))) {
+        *context.status.conflict.lock() = Some(pair.clone());
+    }
 }
 
-impl Agreement {
-    /// Prepares the comparisons for the endpoints of this client.
-    pub fn of(client: &Client) -> Self {
-        Self {
-            client: client.clone(),
-            conflict: Arc::default(),
+/// Fails if two endpoints disagree, or have done so and have not both answered since. The silent one may be the right one.
+pub async fn check(context: &Context) -> Result<(), Error> {
+    let endpoints = &context.client.channel().config().endpoints;
+    if endpoints.len() < 2 {
+        return Ok(());
+    }
+    // A kept connection could still wait for its next attempt when a watch reaches that endpoint.
+    let clients = Vec::from_iter(endpoints.iter().flat_map(|it| context.client.at(it)));
+    let compared = compare(&clients).await;
+    let mut conflict = context.status.conflict.lock();
+    match compared {
+        Ok(agreeing) => {
+            let agrees = |endpoint: &String| agreeing.iter().any(|at| endpoints[*at] == *endpoint);
+            conflict.take_if(|pair| pair.iter().all(agrees));
+        }
+        Err([one, other]) => {
+            *conflict = Some([one.min(other), one.max(other)].map(|at| endpoints[at].clone()))
         }
     }
-
-    /// Fails if two endpoints disagree, or have done so and have not both answered since. The silent one may be the right one.
-    pub async fn check(&self) -> Result<(), Error> {
-        let endpoints = &self.client.channel().config().endpoints;
-        if endpoints.len() < 2 {
-            return Ok(());
-        }
-        // A kept connection could still wait for its next attempt when a watch reaches that endpoint.
-        let clients = Vec::from_iter(endpoints.iter().flat_map(|it| self.client.at(it)));
-        let compared = compare(&clients).await;
-        let mut conflict = self.conflict.lock();
-        *conflict = match compared {
-            Ok(agreeing) => conflict.filter(|pair| !pair.iter().all(|it| agreeing.contains(it))),
-            Err(pair) => Some(pair),
-        };
-        match conflict.map(|pair| pair.map(|at| endpoints[at].clone())) {
-            Some([one, other]) => Err(Error::TwoClusters(one, other)),
-            None => Ok(()),
-        }
-    }
+    conflict
+        .clone()
+        .map_or(Ok(()), |[one, other]| Err(Error::TwoClusters(one, other)))
 }
 
 /// Returns the endpoints that agree, or two that do not. In one cluster, a linearizable read has every revision that an earlier
@@ -60,7 +53,7 @@ async fn compare(clients: &[Client]) -> Result<Vec<usize>, [usize; 2]> {
         return Ok(Vec::new());
     };
     let second = ask(clients, positions(&first), current).await;
-    for (at, now) in &second {
+    for (at, now) in second.iter().filter(|it| it.0 != newest_at) {
         if now.cluster_id != newest.cluster_id || now.revision < newest.revision {
             return Err([newest_at, *at]);
         }

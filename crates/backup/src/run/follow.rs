@@ -19,8 +19,8 @@ use tokio::time::Instant;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::Context;
 use super::leases::{self, Leases};
+use super::{Context, agreement};
 use crate::history::revision;
 use crate::state::Sums;
 
@@ -337,10 +337,6 @@ impl Follower {
             Ok(now) => now,
             Err(status) => return Ended::Broken(Some(status)),
         };
-        if let Err(error) = context.agreement.check().await {
-            context.status.failed(&error);
-            return Ended::Broken(None);
-        }
         if let Some(reason) = self.is_replaced(now) {
             return Ended::Interrupted(reason);
         }
@@ -358,6 +354,11 @@ impl Follower {
             Ok(watch) => watch,
             Err(status) => return Ended::Broken(Some(status)),
         };
+        // The watch is open, so a compaction during this check takes nothing from it.
+        if let Err(error) = agreement::check(context).await {
+            context.status.failed(&error);
+            return Ended::Broken(None);
+        }
         let mut has_changes = false;
         loop {
             let mut message = pin!(responses.message());

@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
 use super::follow::Position;
-use super::{Context, hanging, origin};
+use super::{Context, agreement, hanging, origin};
 use crate::database::{self, Auth};
 use crate::error::Error;
 use crate::moment::Moment;
@@ -45,7 +45,7 @@ pub async fn prepare(context: Context, last: Position, now: Moment) -> Result<Pr
     // A snapshot names no cluster, so its connection is asked before and after it.
     let member = origin::connect_to_member(&context.client, last.cluster_id).await?;
     let mut snapshot = receive(&context, &member).await?;
-    context.agreement.check().await?;
+    agreement::check(&context).await?;
     if origin::current_of(&member, last.cluster_id)
         .await?
         .raft_term

@@ -65,7 +65,6 @@ pub struct Settings {
 #[derive(Clone)]
 pub(crate) struct Context {
     pub client: Client,
-    agreement: agreement::Agreement,
     pub storage: Storage,
     pub settings: Settings,
     pub work: WorkDir,
@@ -101,7 +100,6 @@ pub async fn run(
         (folder, dir) => WorkDir::new(dir.or(folder)),
     };
     let context = Context {
-        agreement: agreement::Agreement::of(&client),
         client,
         work,
         storage,
@@ -124,6 +122,7 @@ pub async fn run(
             () = &mut stop => return Ok(()),
             state = owner::acquire(&context) => state?,
         };
+        agreement::recall(&context, state.conflict.as_ref());
         match Session::run(&context, state, stop.as_mut()).await {
             End::Stopped => return Ok(()),
             End::Replaced => context.status.report(
@@ -138,7 +137,7 @@ pub async fn run(
 async fn compare_regularly(context: &Context) {
     loop {
         tokio::time::sleep(context.settings.every.max(Duration::from_secs(1))).await;
-        if let Err(error) = context.agreement.check().await {
+        if let Err(error) = agreement::check(context).await {
             context.status.failed(&error);
         }
     }

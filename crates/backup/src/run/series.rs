@@ -1,7 +1,7 @@
 //! Chooses the series of a session: continues the last one, or begins a new one if that is impossible.
 
-use super::Context;
 use super::follow::{self, Current, Position};
+use super::{Context, agreement};
 use crate::catalog::Catalog;
 use crate::error::Error;
 use crate::moment::Moment;
@@ -32,8 +32,8 @@ pub async fn start(
     state: &State,
     interrupted: Option<String>,
 ) -> Result<Start, Error> {
+    agreement::check(context).await?;
     let now = follow::current(&context.client).await?;
-    context.agreement.check().await?;
     let catalog = Catalog::read(&context.storage).await?;
     let reason = match (interrupted, catalog.latest().zip(catalog.series.last())) {
         (Some(reason), _) => Some(reason),

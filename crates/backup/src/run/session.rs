@@ -381,6 +381,7 @@ impl<'a> Session<'a> {
             time_ms: save.end.0,
             cluster_id: save.last.cluster_id,
             raft_term: save.last.raft_term,
+            conflict: self.context.status.conflict.lock().clone(),
             ..self.state.clone()
         };
         self.schedule.describe(&mut state);

@@ -40,6 +40,8 @@ pub struct Status {
     save_failure: Mutex<Option<Problem>>,
     /// Why files are not listed, read back or deleted.
     cleanup_failure: Mutex<Option<Problem>>,
+    /// Two endpoints that have led to different clusters.
+    pub(super) conflict: Mutex<Option<[String; 2]>>,
     last_report: Mutex<String>,
 }
 
@@ -96,6 +98,7 @@ impl Status {
             full_failure: Mutex::new(None),
             save_failure: Mutex::new(None),
             cleanup_failure: Mutex::new(None),
+            conflict: Mutex::new(None),
             last_report: Mutex::new(String::new()),
         }
     }
@@ -210,6 +213,9 @@ impl Status {
 
     /// Describes an operation that has failed again and again.
     fn lasting_failure(&self) -> Option<String> {
+        if let Some([one, other]) = self.conflict.lock().clone() {
+            return Some(crate::error::Error::TwoClusters(one, other).to_string());
+        }
         let limit = self.every.saturating_mul(FAILING_INTERVALS_MAX);
         let lasting = |failure: &Mutex<Option<Problem>>, effect: &str| {
             let Problem { since, seen, text } = failure.lock().clone()?;

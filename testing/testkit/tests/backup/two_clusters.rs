@@ -66,6 +66,12 @@ async fn a_copy_does_not_enter_the_backup_even_during_an_outage() {
     })
     .await;
     running.terminate().await;
+    // The next run knows of the conflict, although only the copy answers.
+    backup
+        .start_until("lead to two clusters")
+        .await
+        .terminate()
+        .await;
     let restored = Cluster::builder().build();
     restore_member(&backup, &restored, 0, &[]);
     restored.start_all().await;
