@@ -165,6 +165,11 @@ impl WatchHub {
         }
     }
 
+    /// Whether the member sends its streams away.
+    pub fn is_closed(&self) -> bool {
+        self.0.state.lock().closed
+    }
+
     /// Closes every stream, including those opened later.
     pub fn close(&self) {
         let all: Vec<Arc<Signal>> = {

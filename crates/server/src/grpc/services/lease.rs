@@ -155,6 +155,11 @@ impl LeaseService {
             // A client may send thousands at once. Other calls on the thread get a turn.
             next_turn().await;
         }
+        // Renewals would keep the connection busy, and so delay a stop while other clients cannot renew at all.
+        if self.member.node.watch_hub().is_closed() {
+            renewals.clear();
+            end = Some(Err(status::status(&ferrite_node::Error::Stopped)));
+        }
         let mut permitted = 0;
         for Renewal { id, .. } in &renewals {
             if let Err(refused) = self.authorize_renewal(caller, *id).await {

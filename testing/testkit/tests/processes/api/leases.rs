@@ -754,3 +754,26 @@ async fn a_renewal_during_a_transfer_outlasts_the_checkpoint_of_its_lease() {
     assert_eq!(renewed.expect("a renewal"), TTL);
     assert!(remaining().await > TTL - 60);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stop_ends_a_busy_stream_of_renewals() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().start().await;
+    let client = cluster.client(0);
+    grant(&client, 7, 600).await;
+    let requests = tokio_stream::iter(std::iter::repeat(pb::LeaseKeepAliveRequest { id: 7 }))
+        .throttle(Duration::from_millis(50));
+    let mut answers = client
+        .lease()
+        .lease_keep_alive(requests)
+        .await
+        .expect("a stream")
+        .into_inner();
+    answers.message().await.expect("a renewal");
+    let mut errors = answers.filter_map(Result::err);
+    let (_, end) = tokio::join!(cluster.member(0).terminate(), errors.next());
+    assert_eq!(
+        end.expect("an error").message(),
+        "etcdserver: server stopped"
+    );
+}
