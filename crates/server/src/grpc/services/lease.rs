@@ -156,8 +156,7 @@ impl LeaseService {
             next_turn().await;
         }
         // Renewals would keep the connection busy, and so delay a stop while other clients cannot renew at all.
-        if self.member.node.watch_hub().is_closed() {
-            renewals.clear();
+        if self.member.node.watch_hub().is_closed() && end.is_none() {
             end = Some(Err(status::status(&ferrite_node::Error::Stopped)));
         }
         let mut permitted = 0;
