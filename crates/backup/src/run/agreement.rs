@@ -6,8 +6,9 @@ use std::time::Duration;
 use ferrite_client::{Client, Status};
 use tokio::task::JoinSet;
 
-use super::{Context, follow};
+use super::{Context, follow, owner};
 use crate::error::Error;
+use crate::state::State;
 
 /// Time in which an endpoint must answer to be compared with the others. One that is down must not hold up the backup.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -18,6 +19,24 @@ pub fn recall(context: &Context, stored: Option<&[String; 2]>) {
     if let Some(pair) = stored.filter(|pair| pair.iter().all(|it| endpoints.contains(it))) {
         *context.status.conflict.lock() = Some(pair.clone());
     }
+}
+
+/// Stores a conflict that keeps a session from beginning. A session stores it with each save.
+pub async fn store(context: &Context, state: &mut State) -> Result<(), Error> {
+    let conflict = context.status.conflict.lock().clone();
+    if conflict.is_some()
+        && conflict != state.conflict
+        && owner::is_owner(context, state, None).await?
+    {
+        let next = State {
+            counter: state.counter + 1,
+            conflict,
+            ..state.clone()
+        };
+        next.write(&context.storage).await?;
+        *state = next;
+    }
+    Ok(())
 }
 
 /// Fails if two endpoints disagree, or have done so and have not both answered since. The silent one may be the right one.

@@ -269,6 +269,8 @@ pub fn start(context: &Context, from: Position) -> mpsc::Receiver<Received> {
             let before = follower.at.revision;
             let ended = follower.stream(&context).await;
             match follower.deliver(&context).await.err().unwrap_or(ended) {
+                // The answer may be that of the wrong endpoint.
+                Ended::Interrupted(_) if agreement::check(&context).await.is_err() => {}
                 Ended::Interrupted(reason) => {
                     // Fails only if the session has ended.
                     let _ = follower.sender.send(Received::Interrupted(reason)).await;

@@ -21,7 +21,7 @@ use super::probe::{self, Probe};
 use super::recorder::{Recorder, Save};
 use super::schedule::{Schedule, Step};
 use super::series::{self, Start};
-use super::{Context, owner};
+use super::{Context, agreement, owner};
 use crate::error::Error;
 use crate::moment::Moment;
 use crate::state::State;
@@ -161,6 +161,9 @@ impl<'a> Session<'a> {
                 Ok(start) => Self::new(context, &state, start),
                 Err(error) => {
                     context.status.save_failed(&error);
+                    if let Err(error) = agreement::store(context, &mut state).await {
+                        context.status.failed(&error);
+                    }
                     tokio::select! {
                         () = &mut stop => return End::Stopped,
                         () = tokio::time::sleep(context.settings.every) => continue,

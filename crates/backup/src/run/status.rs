@@ -213,9 +213,6 @@ impl Status {
 
     /// Describes an operation that has failed again and again.
     fn lasting_failure(&self) -> Option<String> {
-        if let Some([one, other]) = self.conflict.lock().clone() {
-            return Some(crate::error::Error::TwoClusters(one, other).to_string());
-        }
         let limit = self.every.saturating_mul(FAILING_INTERVALS_MAX);
         let lasting = |failure: &Mutex<Option<Problem>>, effect: &str| {
             let Problem { since, seen, text } = failure.lock().clone()?;
@@ -246,6 +243,12 @@ impl Status {
     }
 
     fn health_at(&self, now: Moment) -> (bool, String) {
+        if let Some([one, other]) = self.conflict.lock().clone() {
+            return (
+                false,
+                crate::error::Error::TwoClusters(one, other).to_string(),
+            );
+        }
         let standby = *self.standby.lock();
         let age = self.age(now);
         let seconds = age.as_secs();

@@ -16,6 +16,13 @@ fn backup_of_both(own: &Cluster, other: &Cluster) -> Backup {
 async fn no_series_begins_while_two_clusters_answer() {
     let ((own, _), (other, _)) = (one_member().await, one_member().await);
     let backup = backup_of_both(&own, &other);
+    backup
+        .start_until("lead to two clusters")
+        .await
+        .terminate()
+        .await;
+    // The next run remembers that.
+    own.member(0).kill9();
     let _running = backup.start_until("lead to two clusters").await;
     assert!(backup.files("full-").is_empty());
 }
