@@ -15,7 +15,7 @@ use crate::database;
 use crate::error::Error;
 use crate::history::{Chosen, History, Target};
 use crate::moment::Moment;
-use crate::run::{follow, leases, probe};
+use crate::run::{leases, probe, query};
 
 /// Time limit for a member to hash its keys. It reads all of them: 8 GB from a slow disk take minutes.
 const HASH_MAX: Duration = Duration::from_secs(3600);
@@ -107,7 +107,7 @@ async fn latest_hash(client: &Client, chosen: &Chosen) -> Result<pb::HashKvRespo
 
 /// Waits until the backup has the revision at which the cluster is now, if a run is active.
 async fn catch_up(history: &mut History, client: &Client) -> Result<Chosen, Error> {
-    let now = follow::current(client).await?;
+    let now = query::current(client).await?;
     let begun = Instant::now();
     loop {
         let chosen = history.choose(Target::Latest).await?;
@@ -140,7 +140,7 @@ async fn catch_up(history: &mut History, client: &Client) -> Result<Chosen, Erro
 }
 
 async fn lease_differences(restored: &Leases, client: &Client) -> Result<Vec<String>, Error> {
-    let cluster_id = follow::current(client).await?.cluster_id;
+    let cluster_id = query::current(client).await?.cluster_id;
     let live = leases::read(client, cluster_id, restored.ttls.keys().copied(), LEASE_MAX).await;
     let mut found = Vec::new();
     for (id, ttl) in &restored.ttls {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ferrite_client::{Client, Status};
 use tokio::task::JoinSet;
 
-use super::{Context, follow, owner};
+use super::{Context, owner, query};
 use crate::error::Error;
 use crate::state::State;
 
@@ -66,7 +66,7 @@ pub async fn check(context: &Context) -> Result<(), Error> {
 /// Returns the endpoints that agree, or two that do not. In one cluster, a linearizable read has every revision that an earlier
 /// one had, with the same changes.
 async fn compare(clients: &[Client]) -> Result<Vec<usize>, [usize; 2]> {
-    let current = |client| async move { follow::current(&client).await };
+    let current = |client| async move { query::current(&client).await };
     let first = ask(clients, 0..clients.len(), current).await;
     let Some(&(newest_at, newest)) = first.iter().max_by_key(|it| it.1.revision) else {
         return Ok(Vec::new());
@@ -77,7 +77,7 @@ async fn compare(clients: &[Client]) -> Result<Vec<usize>, [usize; 2]> {
             return Err([newest_at, *at]);
         }
     }
-    let changes = |client| async move { follow::sums_of(&client, newest.revision).await };
+    let changes = |client| async move { query::sums_of(&client, newest.revision).await };
     let third = ask(clients, positions(&second), changes).await;
     // A compaction can remove the deletions of a revision, or all of it.
     let mut known = third

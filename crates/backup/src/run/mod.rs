@@ -4,7 +4,8 @@
 //! receives the changes and `leases` their leases, `probe` asks for what a watch does not deliver, and `recorder` collects
 //! the changes in files. `full` takes snapshots when `schedule` says so. `check` reads stored files back, and deletes
 //! those that `retention` names. `session` connects these parts. [`status`] records the progress for the log, for metrics
-//! and for health checks. [`http`] serves the last two.
+//! and for health checks. [`http`] serves the last two. `query` reads revisions, with which `origin` and `agreement`
+//! look for another cluster.
 //!
 //! After the start, an error of the store or the cluster never ends a run: it is reported, and the operation is
 //! repeated.
@@ -13,7 +14,7 @@ mod agreement;
 mod backoff;
 mod check;
 mod clock;
-pub(crate) mod follow;
+mod follow;
 mod full;
 mod hanging;
 pub mod http;
@@ -21,6 +22,7 @@ pub(crate) mod leases;
 mod origin;
 mod owner;
 pub(crate) mod probe;
+pub(crate) mod query;
 mod recorder;
 mod retention;
 mod schedule;

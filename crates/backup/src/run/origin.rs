@@ -8,7 +8,8 @@ use ferrite_client::{Client, Status};
 use ferrite_mvcc::schema::{Bucket, Revision};
 use tokio::task::JoinSet;
 
-use super::follow::{self, Current, Position};
+use super::follow::Position;
+use super::query::{self, Current};
 use crate::database;
 use crate::error::Error;
 use crate::state::Sums;
@@ -38,9 +39,9 @@ pub async fn connect_to_member(client: &Client, cluster_id: u64) -> Result<Clien
     outcome
 }
 
-/// Like [`follow::current`], but fails if another cluster answers.
+/// Like [`query::current`], but fails if another cluster answers.
 pub async fn current_of(client: &Client, cluster_id: u64) -> Result<Current, Status> {
-    let now = follow::current(client).await?;
+    let now = query::current(client).await?;
     match now.cluster_id {
         id if id == cluster_id => Ok(now),
         id => Err(Status::failed_precondition(format!(

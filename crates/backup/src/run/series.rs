@@ -1,6 +1,7 @@
 //! Chooses the series of a session: continues the last one, or begins a new one if that is impossible.
 
-use super::follow::{self, Current, Position};
+use super::follow::Position;
+use super::query::{self, Current};
 use super::{Context, agreement};
 use crate::catalog::Catalog;
 use crate::error::Error;
@@ -33,7 +34,7 @@ pub async fn start(
     interrupted: Option<String>,
 ) -> Result<Start, Error> {
     agreement::check(context).await?;
-    let now = follow::current(&context.client).await?;
+    let now = query::current(&context.client).await?;
     let catalog = Catalog::read(&context.storage).await?;
     let reason = match (interrupted, catalog.latest().zip(catalog.series.last())) {
         (Some(reason), _) => Some(reason),
@@ -64,7 +65,7 @@ pub async fn start(
             Some("the state of the backup is missing or outdated, and does not show that the cluster is the same".to_owned())
         }
     };
-    let sums = follow::sums_of(&context.client, now.revision).await?;
+    let sums = query::sums_of(&context.client, now.revision).await?;
     if let Some(reason) = &reason {
         context.status.gap();
         let text = format!("{reason}; starting again with a full snapshot");
@@ -102,16 +103,16 @@ async fn position_at(
         let Some(expected) = sums.filter(|_| now.revision >= revision.max(state.revision)) else {
             return Ok(None);
         };
-        let Some(found) = follow::sums_of(client, state.revision).await? else {
+        let Some(found) = query::sums_of(client, state.revision).await? else {
             return Ok(None);
         };
-        if !follow::are_same(client, state.revision, found, expected).await? {
+        if !query::are_same(client, state.revision, found, expected).await? {
             return Ok(None);
         }
         sums = None;
     }
     if sums.is_none() && now.revision >= revision {
-        sums = follow::sums_of(client, revision).await?;
+        sums = query::sums_of(client, revision).await?;
     }
     Ok(Some(Position {
         revision,
