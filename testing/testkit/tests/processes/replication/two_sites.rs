@@ -197,6 +197,8 @@ async fn a_witness_joins_and_turns_into_a_member_and_back() {
         cluster.member(WITNESS),
         third_voter(&cluster, "m2+witness").await.id,
     );
+    // The two other members must have their logs before the third loses its own.
+    put_until_accepted(&cluster.client(1), "started").await;
     for (kind, name, refusal) in [
         (Ferrite, "m2", "directory of a witness"),
         (Witness, "m2+witness", "directory of a member with data"),
