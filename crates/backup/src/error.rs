@@ -43,6 +43,11 @@ pub enum Error {
     /// These endpoints serve different clusters.
     #[error("{0} and {1} lead to two clusters; correct --endpoints, and start the run again")]
     TwoClusters(String, String),
+    /// The cluster does not answer, and this endpoint may lead to another one.
+    #[error(
+        "{0}; {1} is not used, because it was not seen in this cluster. If the cluster has moved, start the run with only its new endpoints"
+    )]
+    UnprovedEndpoint(Box<Error>, String),
     /// The address of a backup is invalid.
     #[error("{place}: {reason}")]
     Place {

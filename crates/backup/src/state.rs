@@ -4,6 +4,7 @@
 //! The state therefore moves through numbered files there. Ferrite 0.2.0 writes `state.json` in buckets too, and a backup
 //! can be copied to another kind of store, so readers look at both.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ferrite_proto::mvccpb::Event;
@@ -63,7 +64,10 @@ pub struct State {
     pub cluster_id: u64,
     /// The highest term of the cluster so far.
     pub raft_term: u64,
-    /// Two endpoints that have led to different clusters.
+    /// For each endpoint that was compared, whether it led to the cluster of the backup.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub endpoints: BTreeMap<String, bool>,
+    /// Two endpoints that have led to different clusters. A run moves them to `endpoints`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conflict: Option<[String; 2]>,
     /// CRC-32C of the `state.json` that this state supersedes. With another content, that file is the newer one.
@@ -91,6 +95,15 @@ pub fn age_max(every: Duration) -> Duration {
 }
 
 impl State {
+    /// Whether an endpoint led to the cluster of the backup; `None` if that is unknown.
+    pub(crate) fn is_own_endpoint(&self, name: &String) -> Option<bool> {
+        let has_conflict = self.conflict.as_ref().is_some_and(|it| it.contains(name));
+        self.endpoints
+            .get(name)
+            .copied()
+            .or(has_conflict.then_some(false))
+    }
+
     /// Reads the latest state. Returns `None` if it is absent, damaged or archived: everything that a restore needs is in
     /// the names of the other files.
     ///

@@ -16,9 +16,9 @@ use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use super::Context;
 use super::leases::{self, Leases};
 use super::query::{Current, SILENCE_MAX, are_same, current, sums_of, watch_from};
-use super::{Context, agreement};
 use crate::history::revision;
 use crate::state::Sums;
 
@@ -118,9 +118,10 @@ pub fn start(context: &Context, from: Position) -> mpsc::Receiver<Received> {
         loop {
             let before = follower.at.revision;
             let ended = follower.stream(&context).await;
+            if matches!(ended, Ended::Broken(Some(_))) {
+                context.source.note_failure();
+            }
             match follower.deliver(&context).await.err().unwrap_or(ended) {
-                // The answer may be that of the wrong endpoint.
-                Ended::Interrupted(_) if agreement::check(&context).await.is_err() => {}
                 Ended::Interrupted(reason) => {
                     // Fails only if the session has ended.
                     let _ = follower.sender.send(Received::Interrupted(reason)).await;
@@ -181,13 +182,17 @@ struct Follower {
 
 impl Follower {
     async fn stream(&mut self, context: &Context) -> Ended {
-        let client = &context.client;
         self.pending.clear();
         self.repeated = Sums::default();
         self.expected = self.at.sums;
-        let now = match current(client).await {
-            Ok(now) => now,
-            Err(status) => return Ended::Broken(Some(status)),
+        let (client, now) = match context.source.choose().await {
+            Ok(chosen) => chosen,
+            Err(error) => {
+                context
+                    .status
+                    .failed(&format!("the watch was interrupted: {error}"));
+                return Ended::Broken(None);
+            }
         };
         if let Some(reason) = self.is_replaced(now) {
             return Ended::Interrupted(reason);
@@ -206,11 +211,6 @@ impl Follower {
             Ok(watch) => watch,
             Err(status) => return Ended::Broken(Some(status)),
         };
-        // The watch is open, so a compaction during this check takes nothing from it.
-        if let Err(error) = agreement::check(context).await {
-            context.status.failed(&error);
-            return Ended::Broken(None);
-        }
         let mut has_changes = false;
         loop {
             let mut message = pin!(responses.message());
@@ -261,7 +261,7 @@ impl Follower {
         let ids: BTreeSet<i64> = used.map(|used| used.id).collect();
         let patience = (context.settings.every / 3).clamp(PATIENCE_MIN, PATIENCE_MAX);
         let ttls = leases::read(
-            &context.client,
+            context.source.client(),
             self.at.cluster_id,
             ids.iter().copied(),
             patience,
@@ -315,7 +315,7 @@ impl Follower {
         let last = self.pending.last().map_or(0, revision);
         let is_repeated = last > 0 || (has_events && !response.fragment);
         if is_repeated && let Some(expected) = self.expected.take() {
-            self.compare(&context.client, expected).await?;
+            self.compare(context.source.client(), expected).await?;
         }
         let complete = match response.fragment {
             // The next response may continue the last revision.

@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
 use super::follow::Position;
-use super::{Context, agreement, hanging, origin};
+use super::{Context, hanging, origin};
 use crate::database::{self, Auth};
 use crate::error::Error;
 use crate::moment::Moment;
@@ -43,14 +43,10 @@ pub struct Prepared {
 /// The snapshot is damaged, older than `last` or of another cluster, the cluster does not respond or refuses, or the disk is full.
 pub async fn prepare(context: Context, last: Position, now: Moment) -> Result<Prepared, Error> {
     // A snapshot names no cluster, so its connection is asked before and after it.
-    let member = origin::connect_to_member(&context.client, last.cluster_id).await?;
-    let mut snapshot = receive(&context, &member).await?;
-    agreement::check(&context).await?;
-    if origin::current_of(&member, last.cluster_id)
-        .await?
-        .raft_term
-        < last.raft_term
-    {
+    let (member, _) = context.source.choose().await?;
+    origin::current_of(member, last.cluster_id).await?;
+    let mut snapshot = receive(&context, member).await?;
+    if origin::current_of(member, last.cluster_id).await?.raft_term < last.raft_term {
         return Err(Error::Snapshot("the cluster was replaced".to_owned()));
     }
     let (observer, bytes) = (

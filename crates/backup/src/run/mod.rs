@@ -4,13 +4,12 @@
 //! receives the changes and `leases` their leases, `probe` asks for what a watch does not deliver, and `recorder` collects
 //! the changes in files. `full` takes snapshots when `schedule` says so. `check` reads stored files back, and deletes
 //! those that `retention` names. `session` connects these parts. [`status`] records the progress for the log, for metrics
-//! and for health checks. [`http`] serves the last two. `query` reads revisions, with which `origin` and `agreement`
-//! look for another cluster.
+//! and for health checks. [`http`] serves the last two. `query` reads revisions, `origin` recognizes
+//! another cluster, and `source` chooses the endpoint.
 //!
 //! After the start, an error of the store or the cluster never ends a run: it is reported, and the operation is
 //! repeated.
 
-mod agreement;
 mod backoff;
 mod check;
 mod clock;
@@ -28,6 +27,7 @@ mod retention;
 mod schedule;
 mod series;
 mod session;
+mod source;
 pub mod status;
 
 use std::future::Future;
@@ -44,6 +44,7 @@ use crate::seal::Recipients;
 use crate::storage::Storage;
 use crate::temporary::WorkDir;
 use session::{End, Session};
+use source::Source;
 use status::Status;
 
 /// How a backup is made.
@@ -66,7 +67,7 @@ pub struct Settings {
 /// State that the parts of a run share.
 #[derive(Clone)]
 pub(crate) struct Context {
-    pub client: Client,
+    pub source: Arc<Source>,
     pub storage: Storage,
     pub settings: Settings,
     pub work: WorkDir,
@@ -102,7 +103,7 @@ pub async fn run(
         (folder, dir) => WorkDir::new(dir.or(folder)),
     };
     let context = Context {
-        client,
+        source: Arc::new(Source::new(&client, Arc::clone(&status))),
         work,
         storage,
         settings,
@@ -112,35 +113,23 @@ pub async fn run(
     };
     // Fail now if the address or the credentials are wrong. Later errors are only reported.
     owner::refuse_plain_text(&context).await?;
-    let stop = async {
-        tokio::select! {
-         () = stop => {}
-         () = compare_regularly(&context) => {}
-        }
-    };
     tokio::pin!(stop);
     loop {
         let state = tokio::select! {
             () = &mut stop => return Ok(()),
             state = owner::acquire(&context) => state?,
         };
-        agreement::recall(&context, state.conflict.as_ref());
-        match Session::run(&context, state, stop.as_mut()).await {
+        context.source.recall(&state);
+        let end = tokio::select! {
+            end = Session::run(&context, state, stop.as_mut()) => end,
+            never = context.source.compare_regularly(context.settings.every) => match never {},
+        };
+        match end {
             End::Stopped => return Ok(()),
             End::Replaced => context.status.report(
                 "warn",
                 "another `backup run` has taken over this backup; waiting until it ends",
             ),
-        }
-    }
-}
-
-/// Notices a second cluster while the first one runs. During an outage, it would look like a restore.
-async fn compare_regularly(context: &Context) {
-    loop {
-        tokio::time::sleep(context.settings.every.max(Duration::from_secs(1))).await;
-        if let Err(error) = agreement::check(context).await {
-            context.status.failed(&error);
         }
     }
 }

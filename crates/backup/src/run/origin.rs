@@ -1,42 +1,53 @@
 //! Keeps the data of another cluster out of a series. An endpoint may be wrong, and a name or a load balancer may lead to two clusters.
 
 use std::ops::ControlFlow;
-use std::time::Duration;
 
 use ferrite_bolt::ReadTx;
-use ferrite_client::{Client, Status};
+use ferrite_client::{Client, Status, pb};
 use ferrite_mvcc::schema::{Bucket, Revision};
-use tokio::task::JoinSet;
 
 use super::follow::Position;
+use super::leases;
 use super::query::{self, Current};
 use crate::database;
 use crate::error::Error;
 use crate::state::Sums;
 
-/// Time after which the next endpoint is asked too.
-const NEXT_ENDPOINT_DELAY: Duration = Duration::from_millis(200);
+/// Time to live of the lease that two endpoints are compared with, in seconds. It matters only if the revocation fails.
+const PROOF_TTL: i64 = 60;
 
-/// Returns a client with one connection to this cluster. The first endpoint is chosen at
-/// random, so that a member that cannot send a snapshot is not asked each time.
-pub async fn connect_to_member(client: &Client, cluster_id: u64) -> Result<Client, Status> {
-    let mut endpoints = client.channel().config().endpoints.clone();
-    let first = getrandom::u32().unwrap_or(0) as usize % endpoints.len().max(1);
-    endpoints.rotate_left(first);
-    let mut questions = JoinSet::new();
-    for (position, client) in (0..).zip(endpoints.iter().flat_map(|it| client.at(it))) {
-        questions.spawn(async move {
-            tokio::time::sleep(NEXT_ENDPOINT_DELAY * position).await;
-            current_of(&client, cluster_id).await.map(|_| client)
-        });
+/// Whether two endpoints, each with its last answer, lead to one cluster. Nothing that can be read tells a fresh copy apart, so
+/// this grants a lease at the first endpoint and looks for it at the second. A lease without keys changes no revision.
+pub async fn is_same_cluster(
+    (one, ours): (&Client, Current),
+    (other, theirs): (&Client, Current),
+) -> Result<bool, Status> {
+    if ours.cluster_id != theirs.cluster_id {
+        return Ok(false);
     }
-    let mut outcome = Err(Status::unavailable("there is no endpoint"));
-    while outcome.is_err()
-        && let Some(Ok(answer)) = questions.join_next().await
-    {
-        outcome = answer;
-    }
-    outcome
+    let random = getrandom::u64().map_err(|error| Status::internal(error.to_string()))?;
+    let id = (random >> 1 | 1).cast_signed();
+    one.lease()
+        .lease_grant(pb::LeaseGrantRequest { id, ttl: PROOF_TTL })
+        .await?;
+    // A follower asks the leader for a lease's time, and a leader of etcd may not have applied the grant. The list is the member's own.
+    let found = async {
+        query::current(other).await?;
+        if leases::granted_ttl(other, id).await? > 0 {
+            return Ok(true);
+        }
+        let listed = other
+            .lease()
+            .lease_leases(pb::LeaseLeasesRequest {})
+            .await?;
+        Ok(listed.get_ref().leases.iter().any(|it| it.id == id))
+    };
+    let found = found.await;
+    // This fails if the lease has expired meanwhile.
+    one.lease()
+        .lease_revoke(pb::LeaseRevokeRequest { id })
+        .await?;
+    found
 }
 
 /// Like [`query::current`], but fails if another cluster answers.

@@ -1,8 +1,10 @@
 //! Chooses the series of a session: continues the last one, or begins a new one if that is impossible.
 
+use ferrite_client::Client;
+
+use super::Context;
 use super::follow::Position;
 use super::query::{self, Current};
-use super::{Context, agreement};
 use crate::catalog::Catalog;
 use crate::error::Error;
 use crate::moment::Moment;
@@ -33,8 +35,7 @@ pub async fn start(
     state: &State,
     interrupted: Option<String>,
 ) -> Result<Start, Error> {
-    agreement::check(context).await?;
-    let now = query::current(&context.client).await?;
+    let (client, now) = context.source.choose().await?;
     let catalog = Catalog::read(&context.storage).await?;
     let reason = match (interrupted, catalog.latest().zip(catalog.series.last())) {
         (Some(reason), _) => Some(reason),
@@ -50,7 +51,7 @@ pub async fn start(
         )),
         (None, Some(((series, point), _))) => {
             if state.series == series.name
-                && let Some(at) = position_at(context, state, point.revision, now).await?
+                && let Some(at) = position_at(client, state, point.revision, now).await?
             {
                 let text = format!("continuing after revision {}", point.revision);
                 context.status.report("info", &text);
@@ -65,7 +66,7 @@ pub async fn start(
             Some("the state of the backup is missing or outdated, and does not show that the cluster is the same".to_owned())
         }
     };
-    let sums = query::sums_of(&context.client, now.revision).await?;
+    let sums = query::sums_of(client, now.revision).await?;
     if let Some(reason) = &reason {
         context.status.gap();
         let text = format!("{reason}; starting again with a full snapshot");
@@ -93,12 +94,12 @@ pub async fn start(
 /// Returns the position at the last revision of the files; `None` if the cluster may be another one with the same ID. Only the state
 /// has checksums to compare. It has another revision if a run was killed between its two writes, or if files are lost.
 async fn position_at(
-    context: &Context,
+    client: &Client,
     state: &State,
     revision: i64,
     now: Current,
 ) -> Result<Option<Position>, Error> {
-    let (client, mut sums) = (&context.client, state.revision_sums);
+    let mut sums = state.revision_sums;
     if revision != state.revision {
         let Some(expected) = sums.filter(|_| now.revision >= revision.max(state.revision)) else {
             return Ok(None);

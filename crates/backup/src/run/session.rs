@@ -21,7 +21,7 @@ use super::probe::{self, Probe};
 use super::recorder::{Recorder, Save};
 use super::schedule::{Schedule, Step};
 use super::series::{self, Start};
-use super::{Context, agreement, owner};
+use super::{Context, owner};
 use crate::error::Error;
 use crate::moment::Moment;
 use crate::state::State;
@@ -144,6 +144,20 @@ async fn store(context: Context, save: Save, state: State, listed: Option<String
     }
 }
 
+/// Stores what is known about the endpoints when two clusters keep a session from beginning. A session does so with each save.
+async fn store_endpoints(context: &Context, state: &mut State) -> Result<(), Error> {
+    let mut next = State {
+        counter: state.counter + 1,
+        ..state.clone()
+    };
+    context.source.describe(&mut next);
+    if next.endpoints != state.endpoints && owner::is_owner(context, state, None).await? {
+        next.write(&context.storage).await?;
+        *state = next;
+    }
+    Ok(())
+}
+
 impl<'a> Session<'a> {
     /// Follows the cluster until the run is stopped or replaced.
     pub async fn run(
@@ -161,8 +175,11 @@ impl<'a> Session<'a> {
                 Ok(start) => Self::new(context, &state, start),
                 Err(error) => {
                     context.status.save_failed(&error);
-                    if let Err(error) = agreement::store(context, &mut state).await {
-                        context.status.failed(&error);
+                    if matches!(error, Error::TwoClusters(..)) {
+                        context.status.two_clusters(Some(&error));
+                        if let Err(error) = store_endpoints(context, &mut state).await {
+                            context.status.failed(&error);
+                        }
                     }
                     tokio::select! {
                         () = &mut stop => return End::Stopped,
@@ -253,7 +270,10 @@ impl<'a> Session<'a> {
                     context.is_copying.store(false, Ordering::Relaxed);
                     match prepared {
                         Ok(prepared) => self.schedule.received(prepared),
-                        Err(error) => self.snapshot_failed(&error),
+                        Err(error) => {
+                            context.source.note_failure();
+                            self.snapshot_failed(&error);
+                        }
                     }
                 }
                 stored = self.storing.finished() => match stored {
@@ -282,7 +302,7 @@ impl<'a> Session<'a> {
         self.save_due.get_or_insert(due);
         if !self.probing.is_running() {
             self.probing = Task::spawn(probe::probe(
-                self.context.client.clone(),
+                self.context.source.client().clone(),
                 self.start.at.cluster_id,
             ));
         }
@@ -384,10 +404,10 @@ impl<'a> Session<'a> {
             time_ms: save.end.0,
             cluster_id: save.last.cluster_id,
             raft_term: save.last.raft_term,
-            conflict: self.context.status.conflict.lock().clone(),
             ..self.state.clone()
         };
         self.schedule.describe(&mut state);
+        self.context.source.describe(&mut state);
         self.saving_to = save.last.revision;
         self.saving = Task::spawn(store(
             self.context.clone(),

@@ -41,7 +41,7 @@ pub struct Status {
     /// Why files are not listed, read back or deleted.
     cleanup_failure: Mutex<Option<Problem>>,
     /// Two endpoints that have led to different clusters.
-    pub(super) conflict: Mutex<Option<[String; 2]>>,
+    conflict: Mutex<Option<String>>,
     last_report: Mutex<String>,
 }
 
@@ -236,6 +236,15 @@ impl Status {
         now.since(lost.map_or(saved, |lost| lost.min(saved)))
     }
 
+    /// Records whether the endpoints lead to two clusters, and reports a change.
+    pub(super) fn two_clusters(&self, error: Option<&crate::error::Error>) {
+        let text = error.map(ToString::to_string);
+        let before = std::mem::replace(&mut *self.conflict.lock(), text.clone());
+        if let Some(text) = text.filter(|it| Some(it) != before.as_ref()) {
+            self.failed(&text);
+        }
+    }
+
     /// Whether the backup is up to date and can be restored, and a line that explains it.
     #[must_use]
     pub fn health(&self) -> (bool, String) {
@@ -243,11 +252,8 @@ impl Status {
     }
 
     fn health_at(&self, now: Moment) -> (bool, String) {
-        if let Some([one, other]) = self.conflict.lock().clone() {
-            return (
-                false,
-                crate::error::Error::TwoClusters(one, other).to_string(),
-            );
+        if let Some(text) = self.conflict.lock().clone() {
+            return (false, text);
         }
         let standby = *self.standby.lock();
         let age = self.age(now);

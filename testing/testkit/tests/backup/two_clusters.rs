@@ -28,18 +28,23 @@ async fn no_series_begins_while_two_clusters_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_that_answers_only_after_the_end_of_the_first_one_gets_a_new_series() {
+async fn a_cluster_that_answers_only_during_an_outage_needs_its_own_endpoints() {
     let ((own, _), recovered) = (one_member().await, Cluster::builder().build());
-    let backup = backup_of_both(&own, &recovered);
-    let _running = backup.start().await;
+    let mut backup = backup_of_both(&own, &recovered);
+    let running = backup.start().await;
     own.member(0).kill9();
     recovered.start_all().await;
+    running.logs("was not seen in this cluster").await;
+    running.terminate().await;
+    assert_eq!(backup.files("full-").len(), 1);
+    backup.endpoints = recovered.endpoints().join(",");
+    let _running = backup.start().await;
     backup
         .saved(put(&recovered.client(0), "key", "recovered").await)
         .await;
 }
 
-/// The copy has the same IDs, and continues the saved revision.
+/// The copy has the same IDs and the same data when the run first sees it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_does_not_enter_the_backup_even_during_an_outage() {
     let ((own, client), copy) = (one_member().await, Cluster::builder().build());
@@ -52,38 +57,47 @@ async fn a_copy_does_not_enter_the_backup_even_during_an_outage() {
     ];
     assert_eq!(run("cp".as_ref(), &arguments, WAIT_TIMEOUT).code(), Some(0));
     own.start_all().await;
-    copy.start_all().await;
-    put(&copy.client(0), "key", "copy").await;
-    copy.member(0).kill9();
-    let backup = backup_of_both(&own, &copy);
+    let backup = backup_of_both(&copy, &own);
     let running = backup.start().await;
     copy.start_all().await;
     running.logs("lead to two clusters").await;
     own.member(0).kill9();
-    running.logs("the watch was interrupted").await;
-    // Each comparison, and each attempt to open the watch, reads at the copy.
-    let ranges = async || {
-        let address: std::net::SocketAddr = copy.member(0).address().parse().expect("an address");
-        let page = crate::health::page(address.port(), "/metrics");
-        ferrite_testkit::sample_value(&page, "etcd_mvcc_range_total").unwrap_or(0.0)
-    };
-    let before = ranges().await;
-    wait_until("the run has tried the copy", async || {
-        ranges().await > before + 100.0
-    })
-    .await;
+    put(&copy.client(0), "key", "copy").await;
+    running.logs("was not seen in this cluster").await;
     running.terminate().await;
-    // The next run knows of the conflict, although only the copy answers.
+    // The next run knows the copy, although only that answers.
+    let running = backup.start_until("was not seen in this cluster").await;
+    own.start_all().await;
     backup
-        .start_until("lead to two clusters")
-        .await
-        .terminate()
+        .saved(put(&own.client(0), "later", "own").await)
         .await;
+    running.terminate().await;
     let restored = Cluster::builder().build();
     restore_member(&backup, &restored, 0, &[]);
     restored.start_all().await;
-    assert_eq!(
-        get(&restored.client(0), "key").await.as_deref(),
-        Some("own")
-    );
+    for key in ["key", "later"] {
+        assert_eq!(get(&restored.client(0), key).await.as_deref(), Some("own"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_was_down_at_the_start_is_used_after_its_comparison() {
+    let cluster = Cluster::builder().members(3).start().await;
+    cluster.member(1).terminate().await;
+    let mut backup = Backup::of(&cluster);
+    backup.endpoints = cluster.endpoints()[..2].join(",");
+    let _running = backup.start().await;
+    cluster.member(1).start();
+    wait_until("the state names the member", async || {
+        let mut states = backup
+            .files("state")
+            .into_iter()
+            .flat_map(std::fs::read_to_string);
+        states.any(|it| it.contains(cluster.member(1).endpoint()))
+    })
+    .await;
+    cluster.member(0).terminate().await;
+    backup
+        .saved(put(&cluster.client(1), "key", "own").await)
+        .await;
 }

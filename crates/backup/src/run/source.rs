@@ -1,0 +1,275 @@
+//! Chooses the one endpoint from which a run reads. The endpoints may lead to two clusters, and a copy of the cluster has its ID and
+//! its past. So the run moves only to an endpoint that has [proved](origin::is_same_cluster) to lead to the same cluster.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ferrite_client::{Client, Status};
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+
+use super::query::{self, Current};
+use super::{origin, status};
+use crate::error::Error;
+use crate::state::State;
+
+/// Time after which the next endpoint is asked too.
+const NEXT_ENDPOINT_DELAY: Duration = Duration::from_millis(200);
+/// Time for which the first choice waits for the other endpoints. One that is down must not hold up the backup.
+const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The endpoints of a run.
+pub struct Source {
+    /// Each has its own connection and its own token.
+    endpoints: Vec<(String, Client)>,
+    known: Mutex<Known>,
+    status: Arc<status::Status>,
+}
+
+/// Endpoints are named by their positions.
+#[derive(Clone, Default)]
+struct Known {
+    /// Whether an endpoint led to the cluster of the backup when it was last compared.
+    is_own: BTreeMap<usize, bool>,
+    chosen: Option<usize>,
+    /// The chosen endpoint has failed, so the others are asked first.
+    has_failed: bool,
+    /// The last answer of the cluster.
+    last: Option<Current>,
+}
+
+impl Known {
+    fn with(&self, is_own: bool) -> Vec<usize> {
+        let matching = self.is_own.iter().filter(|it| *it.1 == is_own);
+        matching.map(|it| *it.0).collect()
+    }
+
+    fn is_continued_by(&self, now: Current) -> bool {
+        self.last.is_none_or(|last| {
+            now.cluster_id == last.cluster_id
+                && now.revision >= last.revision
+                && now.raft_term >= last.raft_term
+        })
+    }
+}
+
+impl Source {
+    /// Takes the endpoints and the credentials of a client.
+    pub fn new(client: &Client, status: Arc<status::Status>) -> Self {
+        let names = client.channel().config().endpoints.iter();
+        let endpoints =
+            Vec::from_iter(names.filter_map(|it| Some((it.clone(), client.at(it).ok()?))));
+        endpoints.iter().for_each(|it| forget_token(&it.1));
+        Source {
+            endpoints,
+            known: Mutex::default(),
+            status,
+        }
+    }
+
+    /// Replaces what this run knows by what the last one has stored.
+    pub fn recall(&self, state: &State) {
+        let names = self.endpoints.iter().map(|it| &it.0).enumerate();
+        *self.known.lock() = Known {
+            is_own: names
+                .filter_map(|(at, name)| Some((at, state.is_own_endpoint(name)?)))
+                .collect(),
+            last: (state.cluster_id != 0).then_some(Current {
+                revision: state.revision,
+                cluster_id: state.cluster_id,
+                raft_term: state.raft_term,
+            }),
+            ..Known::default()
+        };
+        self.record([]);
+    }
+
+    /// Writes what this run knows into a state.
+    pub fn describe(&self, state: &mut State) {
+        let is_own = self.known.lock().is_own.clone().into_iter();
+        state.endpoints = is_own
+            .map(|(at, it)| (self.endpoints[at].0.clone(), it))
+            .collect();
+        state.conflict = None;
+    }
+
+    /// The client of the last choice.
+    pub fn client(&self) -> &Client {
+        &self.endpoints[self.known.lock().chosen.unwrap_or(0)].1
+    }
+
+    /// Makes the next choice prefer another endpoint.
+    pub fn note_failure(&self) {
+        self.known.lock().has_failed = true;
+    }
+
+    /// Returns a client of the cluster, and the cluster's state. It keeps the last choice while that endpoint answers.
+    ///
+    /// # Errors
+    /// No endpoint of the cluster answers, or nothing shows which of two clusters is meant.
+    pub async fn choose(&self) -> Result<(&Client, Current), Error> {
+        let known = self.known.lock().clone();
+        let mut candidates = known.with(true);
+        if candidates.is_empty() {
+            candidates.extend(0..self.endpoints.len());
+        }
+        if let Some(position) = candidates.iter().position(|it| Some(*it) == known.chosen) {
+            candidates.rotate_left(position + usize::from(known.has_failed));
+        }
+        let (at, now) = (self.first_answer(&known, &candidates).await)
+            .map_err(|status| self.explain(status, &candidates))?;
+        if known.chosen.is_none() {
+            self.compare_candidates(&known, &candidates, at, now)
+                .await?;
+        }
+        let mut latest = self.known.lock();
+        (latest.chosen, latest.last, latest.has_failed) = (Some(at), Some(now), false);
+        Ok((&self.endpoints[at].1, now))
+    }
+
+    /// A restored or replaced cluster is taken only if no candidate still leads to the earlier one.
+    async fn first_answer(
+        &self,
+        known: &Known,
+        candidates: &[usize],
+    ) -> Result<(usize, Current), Status> {
+        let mut questions = JoinSet::new();
+        for (position, &at) in (0..).zip(candidates) {
+            let client = self.endpoints[at].1.clone();
+            questions.spawn(async move {
+                tokio::time::sleep(NEXT_ENDPOINT_DELAY * position).await;
+                Ok((at, ask(&client).await?))
+            });
+        }
+        let mut outcome = Err(Status::unavailable("there is no endpoint"));
+        while let Some(Ok(answer)) = questions.join_next().await {
+            match answer {
+                Ok((_, now)) if known.is_continued_by(now) => return answer,
+                _ => outcome = outcome.or(answer),
+            }
+        }
+        outcome
+    }
+
+    fn explain(&self, status: Status, asked: &[usize]) -> Error {
+        match (0..self.endpoints.len()).find(|it| !asked.contains(it)) {
+            Some(at) => {
+                Error::UnprovedEndpoint(Box::new(status.into()), self.endpoints[at].0.clone())
+            }
+            None => status.into(),
+        }
+    }
+
+    /// Before its first choice, a run cannot know which of two clusters has left the other. It takes neither until all endpoints agree.
+    async fn compare_candidates(
+        &self,
+        known: &Known,
+        candidates: &[usize],
+        first: usize,
+        now: Current,
+    ) -> Result<(), Error> {
+        let must_all_agree = !known.is_own.is_empty() && known.with(true).is_empty();
+        let mut comparisons = JoinSet::new();
+        for &at in candidates.iter().filter(|it| **it != first) {
+            let [one, other] = [first, at].map(|it| self.endpoints[it].1.clone());
+            comparisons.spawn(async move {
+                let theirs = tokio::time::timeout(FIRST_ANSWER_TIMEOUT, ask(&other))
+                    .await
+                    .ok()?
+                    .ok()?;
+                let is_same = origin::is_same_cluster((&one, now), (&other, theirs))
+                    .await
+                    .ok()?;
+                Some((at, is_same, theirs))
+            });
+        }
+        let mut verdicts = BTreeMap::from([(first, true)]);
+        for (at, is_same, theirs) in comparisons.join_all().await.into_iter().flatten() {
+            if !is_same && known.is_continued_by(theirs) == known.is_continued_by(now) {
+                self.record(candidates.iter().map(|it| (*it, false)));
+                return Err(self.two_clusters(first, at));
+            }
+            verdicts.insert(at, is_same);
+        }
+        if must_all_agree
+            && let Some(at) = candidates.iter().find(|it| verdicts.get(it) != Some(&true))
+        {
+            return Err(self.two_clusters(first, *at));
+        }
+        self.record(verdicts);
+        Ok(())
+    }
+
+    /// Compares each endpoint with the chosen one, and again when either has been silent or has another term. A member that leaves
+    /// its cluster for a new one begins a term there.
+    pub async fn compare_regularly(
+        self: &Arc<Self>,
+        interval: Duration,
+    ) -> std::convert::Infallible {
+        let mut tasks = JoinSet::new();
+        for at in 0..self.endpoints.len() {
+            let (source, mut compared) = (Arc::clone(self), None);
+            tasks.spawn(async move {
+                loop {
+                    tokio::time::sleep(interval).await;
+                    compared = source.compare(at, compared).await;
+                }
+            });
+        }
+        std::future::pending().await
+    }
+
+    /// Returns the cluster IDs and terms of both endpoints, if they were compared with these.
+    async fn compare(
+        &self,
+        at: usize,
+        compared: Option<[(u64, u64); 2]>,
+    ) -> Option<[(u64, u64); 2]> {
+        self.known.lock().chosen.filter(|it| *it != at)?;
+        let other = &self.endpoints[at].1;
+        let theirs = ask(other).await.ok()?;
+        let (one, now) = self.choose().await.ok()?;
+        let terms = Some([now, theirs].map(|it| (it.cluster_id, it.raft_term)));
+        if terms != compared && !std::ptr::eq(one, other) {
+            let is_same = origin::is_same_cluster((one, now), (other, theirs))
+                .await
+                .ok()?;
+            self.record([(at, is_same)]);
+        }
+        terms
+    }
+
+    fn record(&self, verdicts: impl IntoIterator<Item = (usize, bool)>) {
+        let mut known = self.known.lock();
+        known.is_own.extend(verdicts);
+        let pair = known
+            .with(true)
+            .first()
+            .copied()
+            .zip(known.with(false).first().copied());
+        (self.status).two_clusters(
+            pair.map(|(own, other)| self.two_clusters(own, other))
+                .as_ref(),
+        );
+    }
+
+    fn two_clusters(&self, one: usize, other: usize) -> Error {
+        Error::TwoClusters(
+            self.endpoints[one].0.clone(),
+            self.endpoints[other].0.clone(),
+        )
+    }
+}
+
+async fn ask(client: &Client) -> Result<Current, Status> {
+    query::current(client)
+        .await
+        .inspect_err(|_| forget_token(client))
+}
+
+/// etcd does not answer a call whose token is from a cluster with a longer log. Without a token, the client logs in again.
+fn forget_token(client: &Client) {
+    let channel = client.channel();
+    channel.set_token(channel.config().token.clone());
+}
