@@ -1,10 +1,11 @@
 //! A queue between threads: many senders, and one receiver that takes whole batches.
 //!
-//! The receiver takes all waiting items at once, so that a thousand proposals cost one wake-up. Adding items always wakes a
+//! The receiver takes all waiting items at once, so that a thousand proposals cost one wake-up. Adding items wakes a
 //! receiver that waits. Senders that can handle a refusal use [`Queue::try_push_all`], which keeps to the queue's limit. Completions
 //! ignore the limit, because their number is already limited by the work handed out.
 
 use std::collections::VecDeque;
+use std::ops::DerefMut;
 use std::time::{Duration, Instant};
 
 use crate::channel::sync::{Arc, Condvar, Mutex};
@@ -90,23 +91,45 @@ impl<T> Queue<T> {
 
     /// Like [`Queue::push`], for several items.
     pub fn push_all(&self, items: impl IntoIterator<Item = T>) {
-        self.add(&mut items.into_iter(), usize::MAX);
+        self.wake_with(self.add(&mut items.into_iter(), usize::MAX));
     }
 
     /// Adds items up to the limit. Returns the others, or all if the queue is closed.
     pub fn try_push_all(&self, items: impl IntoIterator<Item = T>) -> Vec<T> {
         let mut items = items.into_iter();
-        self.add(&mut items, self.0.limit);
+        self.wake_with(self.add(&mut items, self.0.limit));
         items.collect()
     }
 
-    fn add(&self, items: &mut impl Iterator<Item = T>, limit: usize) {
+    /// Adds items and wakes nobody, so the caller must see to it that they are taken. Returns those that were not added.
+    pub(super) fn push_quietly(&self, items: Vec<T>, is_limited: bool) -> Vec<T> {
+        let mut items = items.into_iter();
+        drop(self.add(
+            &mut items,
+            if is_limited { self.0.limit } else { usize::MAX },
+        ));
+        items.collect()
+    }
+
+    /// Wakes the receiver if items wait.
+    pub(super) fn wake(&self) {
+        self.wake_with(self.0.inner.lock());
+    }
+
+    fn add(
+        &self,
+        items: &mut impl Iterator<Item = T>,
+        limit: usize,
+    ) -> impl DerefMut<Target = Inner<T>> {
         let mut inner = self.0.inner.lock();
-        if inner.closed {
-            return;
+        if !inner.closed {
+            let room = limit.saturating_sub(inner.items.len());
+            inner.items.extend(items.take(room));
         }
-        let room = limit.saturating_sub(inner.items.len());
-        inner.items.extend(items.take(room));
+        inner
+    }
+
+    fn wake_with(&self, mut inner: impl DerefMut<Target = Inner<T>>) {
         if !inner.items.is_empty() && std::mem::take(&mut inner.waiting) {
             // With the lock held, the receiver would wake up only to wait for it.
             drop(inner);

@@ -2,7 +2,7 @@
 //!
 //! A stage has a thread of its own, which runs it whenever inputs wait in its queue. Waking that thread costs a system call
 //! and often a context switch, which is most of the latency of a lone request. So a thread that has inputs runs the stage itself
-//! if no other thread does.
+//! if no other thread does. Otherwise it leaves them to that thread: each looks at the queue after it has released the stage.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -70,15 +70,22 @@ impl<W: Worker> SharedStage<W> {
 
     /// Runs the stage with these inputs, or queues them regardless of the limit if another thread runs it.
     pub fn push_all(&self, inputs: Vec<W::Input>) {
-        if let Err(inputs) = self.run_here(inputs) {
-            self.queue.push_all(inputs);
-        }
+        self.submit(inputs, false);
     }
 
     /// Like [`SharedStage::push_all`], but returns the inputs that exceed the queue's limit.
     pub fn try_push_all(&self, inputs: Vec<W::Input>) -> Vec<W::Input> {
+        self.submit(inputs, true)
+    }
+
+    fn submit(&self, inputs: Vec<W::Input>, is_limited: bool) -> Vec<W::Input> {
         let queued = self.run_here(inputs).err();
-        queued.map_or_else(Vec::new, |inputs| self.queue.try_push_all(inputs))
+        let refused = queued.map_or_else(Vec::new, |it| self.queue.push_quietly(it, is_limited));
+        // The caller has other work, so it runs only one more batch.
+        if !self.queue.is_empty() && self.run_here(Vec::new()).is_ok() {
+            self.queue.wake();
+        }
+        refused
     }
 
     /// Processes the queued inputs and then `inputs`. Returns them if the stage is busy or has ended.
