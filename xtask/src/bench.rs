@@ -2,14 +2,17 @@
 
 use std::process::Command;
 
+use crate::architecture::Architecture;
 use crate::error::Result;
+use crate::package::build::{self, Profile};
 use crate::run::{cargo, run_visible};
 use crate::{oracle, root, target_dir};
 
-/// The commands of `ferrite-bench`, in their order. The options after `|` shorten a command. `ETCD` stands for etcd's programs.
-/// A command that does not name the document prints its figures.
+/// The commands of `ferrite-bench`, in their order. The options after `|` shorten a command. `ETCD` stands for etcd's programs,
+/// and `PACKAGED` for those of the packages. A command that does not name the document prints its figures.
 const COMMANDS: &str = "\
-capacity --oracle ETCD --write BENCHMARKS.md
+capacity --oracle ETCD --packaged PACKAGED --write BENCHMARKS.md | --seconds=5
+kubernetes --oracle ETCD --packaged PACKAGED --nodes=1000 --floor --runs=5 --seconds=4
 overload
 overload
 overload --members=3 --cases=pause,list,double,kill
@@ -25,7 +28,7 @@ counts --write BENCHMARKS.md
 budget --write BENCHMARKS.md | --quick
 failover --oracle ETCD --write BENCHMARKS.md | --kills=10
 flood --oracle ETCD --seconds=6 --pause-ms=200 --peer-delay-ms=100
-flood --oracle ETCD --seconds=6 --pause-ms=200 --sync-ms=5
+flood --oracle ETCD --seconds=6 --pause-ms=200 --peer-delay-ms=100 --writers=512 --bytes=4000
 flood --oracle ETCD --seconds=6 --pause-ms=200 --sync-ms=5 --writers=32 --bytes=1000000
 flood --oracle ETCD --seconds=6 --pause-ms=200 --sync-ms=5 --writers=128 --bytes=1000000
 idle --oracle ETCD --write BENCHMARKS.md | --seconds=30
@@ -49,6 +52,7 @@ pub fn run(quick: bool) -> Result<()> {
             .args(packages),
     )?;
     let programs = target_dir().join("release");
+    let packaged = build::programs(Architecture::default(), false, Profile::Measured)?;
     let mut result = Ok(());
     for line in COMMANDS.lines() {
         // The system would write earlier files to the disk during the measurement.
@@ -59,6 +63,7 @@ pub fn run(quick: bool) -> Result<()> {
                 "|" if quick => continue,
                 "|" => break,
                 "ETCD" => command.arg(&etcd),
+                "PACKAGED" => command.arg(&packaged),
                 word => command.arg(word),
             };
         }

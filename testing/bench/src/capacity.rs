@@ -4,7 +4,6 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use crate::error::Result;
-use crate::floor::Floor;
 use crate::kubernetes::{ApiServers, Figures, Size};
 use crate::production::WARM_UP;
 use crate::report::say;
@@ -16,6 +15,8 @@ const P50_MAX_MS: f64 = 50.0;
 const FIRST_NODES: u64 = 8_000;
 /// It ends when its bounds differ by at most this part of the lower one.
 const PRECISION: u64 = 8;
+/// The searches for each program. Two can differ by a third.
+const SEARCHES: usize = 3;
 
 pub(crate) const CONDITIONS: Conditions = Conditions {
     tls: true,
@@ -35,11 +36,9 @@ fn is_carried(run: &Figures) -> bool {
     run.p50_ms < P50_MAX_MS && run.errors == 0
 }
 
-/// Doubles the nodes until a run fails, and then halves the interval. Returns the most nodes that were carried, and all runs.
-pub(crate) async fn search(
-    mut run: impl AsyncFnMut(u64) -> Result<Figures>,
-) -> Result<(u64, Vec<(u64, Figures)>)> {
-    let (mut carried, mut failed, mut runs) = (0, None, Vec::new());
+/// Doubles the nodes until a run fails, and then halves the interval. Returns the most nodes that were carried.
+pub(crate) async fn search(mut run: impl AsyncFnMut(u64) -> Result<Figures>) -> Result<u64> {
+    let (mut carried, mut failed) = (0, None);
     while failed.is_none_or(|failed| failed - carried > carried.max(FIRST_NODES / 2) / PRECISION) {
         let nodes = failed.map_or(FIRST_NODES.max(2 * carried), |failed| {
             u64::midpoint(carried, failed)
@@ -50,51 +49,49 @@ pub(crate) async fn search(
             true => carried = nodes,
             false => failed = Some(nodes),
         }
-        runs.push((nodes, figures));
     }
-    runs.sort_by_key(|(nodes, _)| *nodes);
-    Ok((carried, runs))
+    Ok(carried)
 }
 
-/// Returns the Markdown table of all runs of the search on each program, and of the floor at each capacity.
+/// Searches the capacity of each program in turn, several times. Returns a Markdown table that compares them with the first.
 ///
 /// # Errors
 /// A cluster does not start, or a member ends.
-pub async fn table(programs: &[Program; 2], duration: Duration) -> Result<String> {
-    let mut table = String::from(
-        "| program | nodes | cores | cores of the generator | p50 ms | p99 ms | failed |\n|---|---:|---:|---:|---:|---:|---:|\n",
-    );
-    let mut capacities = Vec::new();
-    for program in programs {
-        let program = Program {
-            conditions: CONDITIONS,
-            ..program.clone()
-        };
-        let (capacity, runs) = search(async |nodes| {
-            let cluster = Cluster::start(&program, 3).await?;
-            let servers = ApiServers::start(&cluster.endpoints(), size(nodes)).await?;
-            servers.run(WARM_UP).await;
-            Figures::of(&cluster.pids(), servers.run(duration)).await
-        })
-        .await?;
-        let floor = Floor::start(CONDITIONS).await?;
-        let least = Figures::of(&floor.pids(), floor.run(size(capacity), duration)).await?;
-        let rows = runs.iter().map(|(nodes, run)| (program.name, *nodes, run));
-        for (name, nodes, run) in rows.chain([("floor", capacity, &least)]) {
-            let mark = if nodes == capacity { "**" } else { "" };
-            // Writing to a String cannot fail.
-            let _ = writeln!(
-                table,
-                "| {name} | {mark}{nodes}{mark} | {:.2} | {:.2} | {:.1} | {:.1} | {} |",
-                run.cores, run.own_cores, run.p50_ms, run.p99_ms, run.errors
-            );
+pub async fn table(programs: &[Program], duration: Duration) -> Result<String> {
+    let mut capacities = vec![[0; SEARCHES]; programs.len()];
+    for round in 0..SEARCHES {
+        for (program, found) in programs.iter().zip(&mut capacities) {
+            let program = Program {
+                conditions: CONDITIONS,
+                ..program.clone()
+            };
+            say(&format!("search {} for {}", round + 1, program.name));
+            found[round] = search(async |nodes| {
+                let cluster = Cluster::start(&program, 3).await?;
+                let servers = ApiServers::start(&cluster.endpoints(), size(nodes)).await?;
+                servers.run(WARM_UP).await;
+                Figures::of(&cluster.pids(), servers.run(duration)).await
+            })
+            .await?;
         }
-        capacities.push(capacity as f64);
     }
-    Ok(format!(
-        "{table}\nFerrite carries **{:.1} times** as many nodes.\n",
-        capacities[1] / capacities[0]
-    ))
+    let mut table = String::from(
+        "| program | nodes in each search | **×, median** | range |\n|---|---|---:|---|\n",
+    );
+    for (program, found) in programs.iter().zip(&capacities) {
+        let mut ratios: [f64; SEARCHES] =
+            std::array::from_fn(|at| found[at] as f64 / capacities[0][at] as f64);
+        ratios.sort_by(f64::total_cmp);
+        let ([lowest, median, highest], nodes) =
+            (ratios, found.map(|it| it.to_string()).join(", "));
+        // Writing to a String cannot fail.
+        let _ = writeln!(
+            table,
+            "| {} | {nodes} | **{median:.1}** | {lowest:.1} to {highest:.1} |",
+            program.name
+        );
+    }
+    Ok(table)
 }
 
 #[cfg(test)]
@@ -110,7 +107,7 @@ mod tests {
                     ..Figures::default()
                 })
             };
-            assert_eq!(search(run).await.expect("no error").0, expected);
+            assert_eq!(search(run).await.expect("no error"), expected);
         }
     }
 }

@@ -141,6 +141,20 @@ impl Programs {
     }
 }
 
+#[derive(Args)]
+struct Packaged {
+    /// Measure Ferrite's packaged program `etcd` in this directory too.
+    #[arg(long)]
+    packaged: Option<PathBuf>,
+}
+
+impl Packaged {
+    fn program(&self, like: &Ferrite) -> Result<Option<Program>> {
+        let program = |dir| like.with_conditions(Program::in_dir("Ferrite, packaged", dir));
+        self.packaged.as_deref().map(program).transpose()
+    }
+}
+
 /// Where tables go.
 #[derive(Args)]
 struct Output {
@@ -200,6 +214,8 @@ impl ProductionArgs {
 struct CapacityArgs {
     #[command(flatten)]
     programs: Programs,
+    #[command(flatten)]
+    packaged: Packaged,
     /// Seconds of each run.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
@@ -210,8 +226,10 @@ struct CapacityArgs {
 impl CapacityArgs {
     fn run(&self) -> Result<()> {
         let programs = self.programs.both()?;
+        let mut all = programs.to_vec();
+        all.extend(self.packaged.program(&self.programs.ferrite)?);
         let table = until_interrupted(capacity::table(
-            &programs,
+            &all,
             std::time::Duration::from_secs(self.seconds),
         ))?;
         let runs = format!("; runs of {} seconds", self.seconds);
@@ -253,6 +271,8 @@ struct OverloadArgs {
 
 #[derive(Args)]
 struct KubernetesArgs {
+    #[command(flatten)]
+    packaged: Packaged,
     #[command(flatten)]
     ferrite: Ferrite,
     /// Measure the program `etcd` in this directory too.
@@ -537,6 +557,7 @@ fn kubernetes(args: &KubernetesArgs) -> Result<()> {
         programs.push(args.ferrite.with_conditions(Program::in_dir("etcd", dir))?);
     }
     programs.push(args.ferrite.program()?);
+    programs.extend(args.packaged.program(&args.ferrite)?);
     until_interrupted(production::measure(
         &programs,
         args.floor,

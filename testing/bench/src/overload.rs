@@ -105,7 +105,7 @@ pub async fn run(program: &Program, options: &Options) -> Result<()> {
     let trial = async |nodes| Figures::of(&cluster.pids(), servers.run_as(nodes, SEARCH_RUN)).await;
     let capacity = match options.capacity {
         Some(nodes) => nodes,
-        None => capacity::search(trial).await?.0,
+        None => capacity::search(trial).await?,
     };
     for case in &options.cases {
         let (nodes, seconds) = match case {
@@ -171,7 +171,9 @@ fn table(seconds: Vec<Vec<Outcome>>) -> String {
     }
     let first_error = all.first_error.as_deref().unwrap_or("none");
     format!(
-        "{table}\np99 of all seconds: {:.0} ms. First error: {first_error}",
+        "{table}\nAll seconds: {} answers, p90 {:.0} ms, p99 {:.0} ms. First error: {first_error}",
+        all.latencies.len(),
+        of(&all, |it| it.p90_us),
         of(&all, |it| it.p99_us)
     )
 }
