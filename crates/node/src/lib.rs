@@ -9,10 +9,12 @@
 //! | [`threads`] | which thread runs which stage, and the execution of the effects |
 //! | [`recovery`] | the way from the files of a data directory to stages that can run |
 //! | [`stage`] | the four stages: raft, log, apply and commit |
-//! | [`pacing`] | every decision to make work wait |
+//! | [`admission`] | whether and when a client's write enters raft |
+//! | [`pacing`] | the pace of background work, and all delays and thresholds |
 //! | [`state`] | what the stages publish, and what callers wait for |
 //! | [`channel`] | the hand-over between threads |
 
+pub mod admission;
 pub mod background;
 pub mod channel;
 pub mod config;

@@ -106,6 +106,11 @@ impl Budget {
         self.bytes(Share::Responses) / 2
     }
 
+    /// The most that a member's clients may have in raft. Under a small limit, the share of requests bounds that instead.
+    pub fn window_bytes(self) -> u64 {
+        (self.bytes(Share::Log) as u64 / 2).max(16 << 20)
+    }
+
     /// Writes that wait for their turn, and likewise those that wait for a rate. Neither kind can take the whole share of requests.
     pub fn waiting_bytes(self) -> u64 {
         self.bytes(Share::Requests) as u64 / 2

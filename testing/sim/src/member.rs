@@ -414,7 +414,7 @@ impl Member {
             applied: AppliedIndex::new(applied),
             ids,
             waiting: BTreeSet::new(),
-            turns: Turns::new(seed),
+            turns: Turns::new(seed, now),
 
             shadow,
             revision,

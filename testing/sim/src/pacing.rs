@@ -1,6 +1,8 @@
 //! Passes the proposals of clients through the production queue, and checks that it loses no turn.
 
-use ferrite_node::pacing::fair_queue::{Arrival, ConnectionId, Ending, cost};
+use std::time::Duration;
+
+use ferrite_node::admission::queue::{Arrival, ConnectionId, Ending, cost};
 use ferrite_node::stage::raft::{Input, Proposal};
 
 use crate::member::name;
@@ -8,6 +10,8 @@ use crate::world::World;
 
 /// The clients share this many connections.
 const CONNECTIONS: usize = 3;
+/// The timeout that the queue is told. The client of a refused proposal gets no answer, as if the refusal were lost.
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 impl World {
     /// Passes a client's proposal to raft when it has its turn.
@@ -24,12 +28,14 @@ impl World {
         let turns = &mut running.turns;
         let connection = ConnectionId((client % CONNECTIONS) as u64);
         let cost = cost(proposal.data.len());
-        match (turns.queue).arrive(connection, cost, now, None, || proposal.clone()) {
+        match (turns.queue).arrive(connection, cost, now, Some(now + TIMEOUT), || {
+            proposal.clone()
+        }) {
             Arrival::Granted(slot) => {
                 turns.slots.insert(proposal.id, slot);
                 self.push_raft(member_index, Input::Propose(proposal));
             }
-            Arrival::Refused => self.fail("a proposal without a deadline was refused".to_owned()),
+            Arrival::Refused => self.stats.count("proposals that the queue refused"),
             Arrival::Waiting(place) => {
                 turns.places.insert(proposal.id, place);
                 self.stats.count("proposals that waited for their turn");
@@ -40,6 +46,7 @@ impl World {
 
     /// Gives up what a request holds in the queue, if anything.
     pub(crate) fn end_turn(&mut self, member_index: usize, id: u64, is_answered: bool) {
+        let now = self.instant(member_index);
         let Some(running) = &mut self.members[member_index].running else {
             return;
         };
@@ -52,7 +59,7 @@ impl World {
                 true => Ending::Applied,
                 false => Ending::Abandoned,
             };
-            turns.queue.release(slot, ending);
+            turns.queue.release(slot, ending, now);
         }
         self.give_turns(member_index);
     }
@@ -61,7 +68,7 @@ impl World {
         let now = self.instant(member_index);
         while let Some(running) = &mut self.members[member_index].running {
             let turns = &mut running.turns;
-            let Some((proposal, Some(slot))) = turns.queue.next_turn(now) else {
+            let Some((proposal, slot)) = turns.queue.next_turn(now) else {
                 // Only the end of a slot gives the next turn.
                 if turns.slots.is_empty() && !turns.places.is_empty() {
                     let member = name(member_index);
@@ -70,6 +77,10 @@ impl World {
                 return;
             };
             turns.places.remove(&proposal.id);
+            let Some(slot) = slot else {
+                self.stats.count("proposals that the queue refused");
+                continue;
+            };
             turns.slots.insert(proposal.id, slot);
             self.push_raft(member_index, Input::Propose(proposal));
         }

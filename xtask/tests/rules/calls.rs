@@ -64,24 +64,28 @@ test_rule!(
     ["crates/mvcc/src/kv.rs" => "// std::fs\nuse std::collections::HashMap;"] is ":2: HashMap",
 );
 
-/// `pacing` gets instants as arguments, and only its tests make one.
+/// The decisions of `pacing` and `admission` get instants as arguments, and only their tests make one.
 fn the_pacing_of_the_node_is_pure(files: &[File]) -> Vec<String> {
     let without_tests = |(path, text): &File| {
         let code = text.split("#[cfg(test)]\nmod tests").next();
         (path.clone(), code.unwrap_or_default().to_owned())
     };
     let files: Vec<File> = files.iter().map(without_tests).collect();
-    let is_pacing =
-        |path: &str| path.starts_with("crates/node/src/pacing/") && !path.ends_with("/tests.rs");
+    let waiting = ["/turn.rs", "/limits/mod.rs", "/limits/rule.rs"];
+    let is_pacing = |path: &str| {
+        (path.starts_with("crates/node/src/pacing/")
+            || path.starts_with("crates/node/src/admission/"))
+            && !waiting.iter().any(|it| path.ends_with(it))
+    };
     let banned = [&IMPURE[..], &["Instant::now", "elapsed()", "async"]].concat();
     uses(lines(&files, is_pacing), &banned)
 }
 
 test_rule!(
     the_pacing_of_the_node_is_pure,
-    ["crates/node/src/pacing/rate.rs" => "fn delay(now: Instant) {}\nlet now = Instant::now();"] is ":2: Instant::now",
-    ["crates/node/src/pacing/rate.rs" => "let age = start.elapsed();"] is "elapsed()",
-    ["crates/node/src/pacing/rate.rs" => "thread::sleep(pause);"] is "thread::sleep",
+    ["crates/node/src/admission/window.rs" => "fn delay(now: Instant) {}\nlet now = Instant::now();"] is ":2: Instant::now",
+    ["crates/node/src/admission/window.rs" => "let age = start.elapsed();"] is "elapsed()",
+    ["crates/node/src/pacing/background.rs" => "thread::sleep(pause);"] is "thread::sleep",
 );
 
 fn the_node_has_no_map_of_random_order(files: &[File]) -> Vec<String> {

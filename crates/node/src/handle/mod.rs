@@ -1,6 +1,5 @@
 //! The handle of a running member. This file has its state and the accessors; each other file has one thing that a caller asks.
 
-mod admission;
 pub mod decision;
 mod expiry_observer;
 mod forward;
@@ -39,6 +38,7 @@ use ferrite_proto::{LogIndex, MemberId};
 use parking_lot::Mutex;
 
 use crate::OnFatal;
+use crate::admission::turn::Admission;
 use crate::channel::queue;
 use crate::channel::shared_stage::SharedStage;
 use crate::config::Config;
@@ -51,7 +51,6 @@ use crate::state::watch_hub::WatchHub;
 use crate::threads::links::Links;
 use crate::threads::raft::RaftThread;
 use crate::threads::refusals::Refusals;
-use admission::Admission;
 use history_filter::HistoryFilter;
 use renewal_batches::RenewalBatches;
 

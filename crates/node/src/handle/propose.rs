@@ -10,16 +10,12 @@ use ferrite_proto::{MemberId, Revision};
 use prost::Message as _;
 
 use super::Node;
+use crate::admission::checks;
+use crate::admission::queue::{self, ConnectionId, Ending};
 use crate::channel::mailbox;
 use crate::error::Error;
-use crate::pacing::fair_queue::{self, ConnectionId, Ending};
 use crate::stage::raft::{Input, Proposal};
 use crate::state::{ProposalResult, ProposalStage, ReadWaiter};
-
-/// Most committed but unapplied entries before proposals are refused.
-const BACKLOG_MAX: u64 = 5_000;
-/// The same limit for requests that free resources.
-const PRIORITY_BACKLOG_MAX: u64 = 2 * BACKLOG_MAX;
 
 impl Node {
     /// Refuses a proposal if too many committed entries wait to be applied. The limit is higher for requests that free
@@ -28,20 +24,16 @@ impl Node {
     /// # Errors
     /// [`Error::TooManyRequests`].
     pub fn check_backlog(&self, request: &InternalRaftRequest) -> Result<(), Error> {
-        let most = if self.has_priority(request) {
-            PRIORITY_BACKLOG_MAX
-        } else {
-            BACKLOG_MAX
-        };
-        if self.backlog() > most {
+        if !checks::fits_backlog(&self.0.config, request, self.backlog()) {
             self.metrics().pacing_refusals.inc();
             return Err(Error::TooManyRequests);
         }
         Ok(())
     }
 
-    fn has_priority(&self, request: &InternalRaftRequest) -> bool {
-        self.0.config.maintenance.priority_requests && request.lease_revoke.is_some()
+    /// Whether a write of this connection would be refused on arrival, if it has a deadline.
+    pub fn is_overloaded_by(&self, connection: ConnectionId) -> bool {
+        self.0.admission.refuses(connection)
     }
 
     fn backlog(&self) -> u64 {
@@ -64,7 +56,7 @@ impl Node {
     }
 
     /// Like [`Node::propose`], with an earlier deadline. A request from a client's `connection` first waits for its
-    /// turn, as [`crate::pacing`] decides. `observe` is told when each stage began.
+    /// turn, as [`crate::admission`] decides. `observe` is told when each stage began.
     ///
     /// # Errors
     /// [`Error`]. After a timeout the request may still be applied.
@@ -77,10 +69,7 @@ impl Node {
     ) -> impl Future<Output = ProposalResult> + Send {
         let physical_revision = (request.compaction.as_ref())
             .and_then(|compaction| compaction.physical.then_some(compaction.revision));
-        // Health checks list the alarms, and a compaction ends an overload.
-        let is_urgent =
-            request.alarm.is_some() || request.compaction.is_some() || self.has_priority(&request);
-        let connection = connection.filter(|_| !is_urgent);
+        let connection = connection.filter(|_| !checks::is_urgent(&self.0.config, &request));
         // Encode the request before the first await: it is a large struct that the future should not hold.
         let taken = self.check_backlog(&request).map(|()| {
             let asked = RequestMetricGuard::new(self, operation(&request));
@@ -114,7 +103,7 @@ impl Node {
         observe: &(impl Fn(ProposalStage, Instant) + Sync),
     ) -> ProposalResult {
         let mut timeout = self.0.config.request_timeout();
-        let cost = fair_queue::cost(proposal.data.len());
+        let cost = queue::cost(proposal.data.len());
         let mut turn = connection
             .map(|from| self.0.admission.arrive(from, cost, started, deadline))
             .transpose()?;
@@ -162,7 +151,7 @@ impl Node {
         let id = self.next_id();
         request.header.get_or_insert_default().id = id;
         let length = request.encoded_len();
-        if length > self.0.config.max_request_bytes {
+        if !checks::fits_entry(&self.0.config, length) {
             return Err(Error::TooLarge);
         }
         let mut data = Vec::with_capacity(length);

@@ -15,11 +15,11 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use super::admission::Admission;
 use super::history_filter::HistoryFilter;
 use super::peer_handler::PeerHandler;
 use super::sender_check::Gatekeeper;
 use super::{Inner, Node, Threads};
+use crate::admission::turn::Admission;
 use crate::channel::mailbox;
 use crate::channel::shared_stage::SharedStage;
 use crate::config::{self, Config};
@@ -123,7 +123,7 @@ impl Node {
         let node = Node(Arc::new(Inner {
             disk,
             on_fatal,
-            admission: Admission::new(&config, now),
+            admission: Admission::new(&config),
             config,
             member_id,
             cluster_id,

@@ -1,17 +1,37 @@
-//! The constants of [`super`], each with its reason.
+//! The delays and thresholds of a member, each with its reason.
 
 use std::time::Duration;
 
 /// Cost of a proposal beyond its bytes. An entry takes about as much work as a kilobyte of data.
 pub const PROPOSAL_OVERHEAD_BYTES: u64 = 1 << 10;
-/// Cost of a member's proposals in raft at which all further ones wait. It keeps a disk of 1 GB/s busy if a commit
-/// takes 16 ms.
-pub const WINDOW_BYTES: u64 = 16 << 20;
+/// The smallest window. It holds a batch of 100 small writes, beyond which a larger batch saves little.
+pub const WINDOW_MIN_BYTES: u64 = 128 << 10;
+/// What light writers may have in raft beside the window, in equal parts. Half of it is what an API server of 5,000 nodes writes in 100 ms.
+pub const LIGHT_BYTES: u64 = 256 << 10;
+/// The window grows until writes take this many times the shortest latency. A write that finds the log busy waits for two syncs, so
+/// with 2 the window would not grow on a slow disk.
+pub const LATENCY_FACTOR: u32 = 3;
+/// It grows at least until they take this long. The shortest latency is that of a small write, and large ones must overlap too.
+pub const LATENCY_TARGET_MIN: Duration = Duration::from_millis(10);
+/// It grows at most until they take this long, which is well below the timeout of a request.
+pub const LATENCY_TARGET_MAX: Duration = Duration::from_secs(3);
+/// The smallest window holds this much for each second that its oldest write has been in raft. So the writes of 5,000 nodes do not
+/// wait when a disk becomes slow, and a lost proposal does not hold the window.
+pub const WINDOW_MIN_BYTES_PER_SECOND: u64 = 2 << 20;
+/// The shortest latency is measured again after at least this many of those times. A probe leaves raft empty for half of one.
+pub const PROBE_EVERY_TARGETS: u32 = 16;
 /// Most proposals of a member's clients in raft. It is below the backlog of 5,000 entries at which a member refuses
 /// proposals, so that a flood of small writes waits too.
 pub const WINDOW_PROPOSALS: usize = 4_096;
-/// A proposal whose caller has left counts as in raft for at most this long. Raft has applied or lost it by then.
-pub const ABANDONED_MAX: Duration = Duration::from_secs(10);
+/// Period in which a connection's arrivals are compared with its applied writes. In an overload no write waits longer, and the queue holds
+/// what is served in half of it.
+pub const OVERLOAD_PERIOD: Duration = Duration::from_millis(500);
+/// Periods in a row in which a queue must grow for an overload. The backlog of a pause or an election arrives in fewer.
+pub const OVERLOAD_PERIODS: u32 = 4;
+
+/// Interval of a serving thread's idle timer. Tokio makes two system calls for a timer that expires before all others, and with this
+/// one the timeout of a call rarely does.
+pub const STANDING_TIMER: Duration = Duration::from_secs(1);
 
 /// Time without progress after which a client has stopped, if other clients need its memory.
 pub const STALL_TIME: Duration = Duration::from_secs(3);
@@ -25,17 +45,6 @@ pub const SLOW_READ_TIME: Duration = Duration::from_secs(1);
 /// Bytes of one message that a watch stream sends before other calls of its thread run. A watcher that is behind catches up only
 /// if it sends more in a turn than the writers add. It equals the history that a stream reads in one turn.
 pub const WATCH_TURN_BYTES: usize = 1 << 20;
-/// Cost of the writes that the connections of a serving thread begin in one turn. A watcher can send twice that in a turn, and a
-/// turn ends before the buffers of the sockets are full.
-pub const WRITE_TURN_BYTES: u64 = 256 << 10;
-/// Cost of the writes that a thread may begin in a second of its CPU time, however long other calls make its turns. They take a fifth
-/// of that time.
-pub const WRITE_RATE_MIN_BYTES: u64 = 8 << 20;
-/// Interval in which a queue of writes compares its arrivals with its departures. It covers several commits on a slow disk. In an
-/// overload, the queue keeps what it serves in this time.
-pub const EXCESS_PERIOD: Duration = Duration::from_millis(250);
-/// Such periods in a row with an excess that make an overload. The backlog of a pause or an election arrives in fewer.
-pub const EXCESS_PERIODS: usize = 8;
 
 /// Time after which a run of puts passes its answers on. Puts are slow if their user needs the rights for all keys of a large lease.
 /// The limit adds at most 100 wake-ups a second.

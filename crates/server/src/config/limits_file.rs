@@ -7,6 +7,7 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use ferrite_cli::go_text::decode_text;
+use ferrite_node::admission::limits::Rule;
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
 
 use crate::config::values::Values;
@@ -18,25 +19,6 @@ const BYTES_MAX: u64 = 1 << 20;
 const RULES_MAX: usize = 100;
 const KEYS: &str =
     "name, user, prefix, requests-per-second, bytes-per-second, stored-bytes and log-only";
-
-/// One rule of the file.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct Rule {
-    /// Its name in errors, logs and metrics.
-    pub name: String,
-    /// It applies only to this user.
-    pub user: Option<String>,
-    /// It applies only to keys that begin with this.
-    pub prefix: Option<String>,
-    /// Requests a second.
-    pub requests_per_second: Option<f64>,
-    /// Bytes of written keys and values a second.
-    pub bytes_per_second: Option<f64>,
-    /// Bytes that the current keys under the prefix may take.
-    pub stored_bytes: Option<u64>,
-    /// Requests above the limits are counted and logged, but pass.
-    pub log_only: bool,
-}
 
 /// A file and the rules that it contained.
 #[derive(Debug, Clone)]

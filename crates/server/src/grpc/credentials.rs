@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use ferrite_auth::{AuthInfo, Error as AuthError, password};
-use ferrite_node::pacing::fair_queue::ConnectionId;
+use ferrite_node::admission::queue::ConnectionId;
 use ferrite_node::state::tokens::{TokenContext, TokenLookup};
 use ferrite_node::{Error, Node};
 use ferrite_proto::LogIndex;

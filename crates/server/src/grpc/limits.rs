@@ -1,55 +1,39 @@
-//! Enforces the rules of `--limits-file` on the requests of this member's clients.
-//!
-//! It decides before a request is proposed, so the applied state does not depend on which members have the rules.
-
-mod demand;
-mod rule;
+//! Keeps the rules of `--limits-file` in force, and reads the file again.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use ferrite_node::Node;
+use ferrite_node::admission::limits::{Demand, Limiter, Reservation};
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use tonic::Status;
 
-use crate::config::limits_file::{self, LimitsFile, Rule};
-pub use demand::Demand;
-use rule::{ActiveRule, Share};
+use crate::config::limits_file::{self, LimitsFile};
 
-type Rules = Arc<[Arc<ActiveRule>]>;
-
-/// The rules in force.
-pub struct Limiter {
+/// A limiter whose rules come from a file.
+pub struct FileLimiter {
     node: Node,
     /// Locked during a reload.
     path: Mutex<PathBuf>,
-    rules: watch::Sender<Rules>,
+    limiter: Limiter,
 }
 
-/// The bytes by which a request grows limited prefixes. They count as stored until this is dropped.
-#[derive(Default)]
-pub struct Reservation {
-    _shares: Vec<Share>,
-}
-
-impl Limiter {
+impl FileLimiter {
     /// Puts the rules of a file in force.
     pub fn new(node: &Node, file: &LimitsFile) -> Self {
-        let limiter = Limiter {
+        let limiter = Limiter::new(node.config(), std::sync::Arc::clone(node.store()));
+        limiter.install(file.rules.clone());
+        FileLimiter {
             node: node.clone(),
             path: Mutex::new(file.path.clone()),
-            rules: watch::Sender::new(Rules::default()),
-        };
-        limiter.install(file.rules.clone());
-        limiter
+            limiter,
+        }
     }
 
     /// Reads the file again. After a mistake the previous rules stay.
     pub fn reload(&self) {
         let path = self.path.lock();
         let file = path.display();
-        let read = limits_file::read(&path).map(|rules| self.install(rules));
+        let read = limits_file::read(&path).map(|rules| self.limiter.install(rules));
         let valid = &self.node.metrics().limits_file_valid;
         valid.set(&[], read.is_ok().into());
         match read {
@@ -62,57 +46,12 @@ impl Limiter {
         }
     }
 
-    /// Replaces the rules, and returns their number. An unchanged rule keeps its state.
-    fn install(&self, rules: Vec<Rule>) -> usize {
-        let limited = rules.iter().filter(|rule| rule.stored_bytes.is_some());
-        let prefixes = limited.filter_map(|rule| rule.prefix.as_deref().map(str::as_bytes));
-        (self.node.store()).track_prefixes(&prefixes.collect::<Vec<_>>());
-        let previous = self.rules.borrow().clone();
-        let count = rules.len();
-        if !previous.iter().map(|active| &active.rule).eq(&rules) {
-            let rules = rules.into_iter().map(|rule| {
-                let same = previous.iter().find(|active| active.rule == rule);
-                same.map_or_else(|| Arc::new(ActiveRule::new(rule)), Arc::clone)
-            });
-            self.rules.send_replace(rules.collect());
-        }
-        count
-    }
-
-    /// Waits until all rules allow a request. If the rules change meanwhile, the new ones decide.
+    /// Waits until all rules allow a request.
     ///
     /// # Errors
     /// Returns the status for the client, which names the rule.
     pub async fn admit(&self, user: &str, demand: Demand<'_>) -> Result<Reservation, Status> {
-        let mut changes = self.rules.subscribe();
-        loop {
-            let rules = changes.borrow_and_update().clone();
-            tokio::select! {
-                biased;
-                admitted = self.admit_by(&rules, user, demand) => return admitted,
-                _changed = changes.changed() => {}
-            }
-        }
-    }
-
-    async fn admit_by(
-        &self,
-        rules: &Rules,
-        user: &str,
-        demand: Demand<'_>,
-    ) -> Result<Reservation, Status> {
-        let node = &self.node;
-        let applying = || rules.iter().filter(|rule| rule.applies(user, demand));
-        let waiting_max = node.config().budget().waiting_bytes();
-        for rule in rules.iter() {
-            if rule.applies(user, demand) {
-                rule.wait(node, demand, waiting_max / rules.len() as u64)
-                    .await?;
-            }
-        }
-        let shares = applying().filter_map(|rule| rule.reserve(node, demand).transpose());
-        Ok(Reservation {
-            _shares: shares.collect::<Result<_, _>>()?,
-        })
+        let admitted = self.limiter.admit(user, demand).await;
+        admitted.map_err(|error| Status::resource_exhausted(error.to_string()))
     }
 }

@@ -26,15 +26,6 @@ pub struct Resumed<B> {
 }
 
 impl<B> Resumed<B> {
-    /// The size of the received message in bytes.
-    pub fn received_bytes(&self) -> usize {
-        let data = self
-            .read
-            .front()
-            .and_then(|it| it.as_ref().ok()?.data_ref());
-        data.map_or(0, Bytes::len)
-    }
-
     /// Drops what was received, so that only the decoded request holds its bytes.
     pub fn forget(&mut self) {
         self.read.clear();

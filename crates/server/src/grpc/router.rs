@@ -27,7 +27,7 @@ use tonic::server::NamedService;
 use tonic::{Code, Status};
 use tower_service::Service;
 
-use crate::grpc::credentials::Caller;
+use crate::grpc::credentials::{Caller, connection_of};
 use crate::grpc::headers::{GATEWAY_USER_AGENT, GRPC_ENCODING};
 use crate::grpc::own_body::OwnBody;
 use crate::grpc::protocol::{MethodPath, negotiate_compression, response_content_type};
@@ -49,7 +49,6 @@ use crate::grpc::services::{HealthStatus, LocalMember};
 use crate::grpc::{deadline, status, unary};
 use crate::net::connection::TlsConnectInfo;
 use crate::net::memory::{CallMemory, ClientMemory, Exhausted, Reservation};
-use crate::net::write_turns::Overloaded;
 use crate::telemetry::audit;
 use crate::telemetry::call::{CountedRequestBody, CountedResponseBody, ObservedCall};
 use crate::telemetry::call_record::{CallRecord, Observers, Sender};
@@ -266,10 +265,11 @@ impl Services {
             .method()
             .filter(|it| delays_stop(it))
             .map(|_| Arc::downgrade(&self.unfinished));
-        let Ok(_reservation) = self.receive(record, request).await else {
+        let received = self.receive(record, request).await;
+        if received.is_err() || self.is_excess(record, request) {
             self.observers.metrics.pacing_refusals.inc();
             return status::status(&ferrite_node::Error::TooManyRequests).into_http();
-        };
+        }
         let Ok(mut response) = if let Some(response) = self.call_kv(record, request).await {
             Ok(response)
         } else {
@@ -281,26 +281,30 @@ impl Services {
         path.use_grpc_go_errors(response, self.receive_max)
     }
 
-    /// Receives the message of a call that has only one, and waits for the turn of a write. Returns its reservation.
+    /// Receives the message of a call that has only one. Returns its reservation.
     async fn receive(
         &self,
         record: &CallRecord,
         request: &mut CallRequest,
-    ) -> Result<Option<Reservation>, Overloaded> {
-        let Some(method) = record.method().filter(|it| it.call != CallType::BidiStream) else {
+    ) -> Result<Option<Reservation>, Exhausted> {
+        if record
+            .method()
+            .is_none_or(|it| it.call == CallType::BidiStream)
+        {
             return Ok(None);
-        };
+        }
         let memory = request.extensions().get::<Arc<CallMemory>>().cloned();
         let is_compressed = request.headers().contains_key(&GRPC_ENCODING);
-        let reservation = (request.body_mut())
+        (request.body_mut())
             .receive(self.receive_max, is_compressed, memory.as_ref())
             .await
-            .map_err(|Exhausted| Overloaded)?;
-        if let Some(memory) = memory.filter(|_| can_change_keys(method)) {
-            let bytes = request.body().received_bytes();
-            memory.write_turns().wait(bytes, record.deadline()).await?;
-        }
-        Ok(reservation)
+    }
+
+    /// Whether this is a write that admission would refuse. Decoding it would take time from those that are served.
+    fn is_excess(&self, record: &CallRecord, request: &CallRequest) -> bool {
+        record.deadline().is_some()
+            && record.method().is_some_and(can_change_keys)
+            && (self.kv.member.node).is_overloaded_by(connection_of(request.extensions()))
     }
 
     /// Decodes and encodes the frequent calls for keys without the gRPC library. Returns `None` if the library has to do that.

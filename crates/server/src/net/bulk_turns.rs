@@ -3,19 +3,9 @@
 //! In each turn of the thread, one call of a connection may produce one piece of a large response. So a connection with a hundred
 //! such calls delays the others no more than a connection with one.
 
-use std::cell::Cell;
 use std::sync::OnceLock;
 
 use tokio::sync::{mpsc, oneshot};
-
-thread_local! {
-    static GRANTED: Cell<u64> = const { Cell::new(0) };
-}
-
-/// The number of pieces that this thread has granted so far.
-pub fn granted_pieces() -> u64 {
-    GRANTED.get()
-}
 
 /// The queue of one connection's calls that wait to produce a piece.
 #[derive(Debug, Default)]
@@ -41,7 +31,6 @@ async fn grant_turns(mut waiting: mpsc::UnboundedReceiver<oneshot::Sender<()>>) 
     while let Some(grant) = waiting.recv().await {
         if !grant.is_closed() {
             tokio::task::yield_now().await;
-            GRANTED.set(GRANTED.get() + 1);
             let _ = grant.send(());
         }
     }
@@ -49,6 +38,8 @@ async fn grant_turns(mut waiting: mpsc::UnboundedReceiver<oneshot::Sender<()>>) 
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use futures_util::future::join_all;
 
     use super::*;

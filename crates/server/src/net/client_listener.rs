@@ -14,6 +14,7 @@ use ::http::{Request, Response};
 use bytes::Bytes;
 use ferrite_http2::{ConnectionCalls, GatheredWrites};
 use ferrite_net::{Socket, http1};
+use ferrite_node::pacing::constants::STANDING_TIMER;
 use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -317,6 +318,11 @@ async fn serve_connections<H: RequestHandler>(
     mut stopped: watch::Receiver<Phase>,
 ) {
     tokio::spawn(server.handler.background());
+    tokio::spawn(async {
+        loop {
+            tokio::time::sleep(STANDING_TIMER).await;
+        }
+    });
     let open = Arc::new(());
     loop {
         let arrived = tokio::select! {
@@ -398,7 +404,7 @@ async fn serve_connection<H: RequestHandler>(
     let connection_memory = server.memory.connection(&activity, Arc::clone(&remote.0));
     let afterwards = UpgradeTask::default();
     let (load, unfinished) = (Arc::clone(&server.load), Arc::clone(&server.unfinished));
-    let (later, account) = (afterwards.clone(), Arc::clone(&connection_memory));
+    let later = afterwards.clone();
     let service = service_fn(move |mut request: Request<Incoming>| -> ServeFuture {
         let call = activity.begin(Instant::now());
         let counted = CountGuard::new(&server.load, |load| &load.calls);
@@ -467,7 +473,6 @@ async fn serve_connection<H: RequestHandler>(
                 (slot, &unfinished),
                 stopped,
                 |mut connection, cx| {
-                    account.write_turns.begin_turn();
                     calls.poll_with(cx, |cx| {
                         let polled = connection.as_mut().poll(cx);
                         writes.send(cx);

@@ -13,4 +13,3 @@ pub mod memory;
 pub mod refusal;
 pub mod small_frames;
 pub mod tls;
-pub mod write_turns;

@@ -19,7 +19,7 @@ use crate::config::Config;
 use crate::config::feature_gates::Feature;
 use crate::config::listeners::GrpcLimits;
 use crate::grpc::credentials::Authenticator;
-use crate::grpc::limits::Limiter;
+use crate::grpc::limits::FileLimiter;
 use crate::grpc::router::{ServiceParts, Services};
 use crate::grpc::services::leader::LeaderLost;
 use crate::grpc::services::{HealthStatus, LocalMember};
@@ -471,7 +471,7 @@ impl Frontend {
                 config.bcrypt_cost,
             )),
             limiter: (config.limits.as_ref())
-                .map(|file| subjects.set_limiter(Limiter::new(node, file))),
+                .map(|file| subjects.set_limiter(FileLimiter::new(node, file))),
         };
         let memory = ClientMemory::new(config.node.budget(), Arc::clone(node.memory_usage()));
         tokio::spawn(Arc::clone(&memory).supervise());

@@ -15,7 +15,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::config::urls::Url;
-use crate::grpc::limits::Limiter;
+use crate::grpc::limits::FileLimiter;
 use crate::http::debug;
 use crate::net::client_listener::ThreadLoads;
 use crate::net::connection_limit::ConnectionLimit;
@@ -81,7 +81,7 @@ impl Signals {
 pub struct SignalTargets {
     node: Arc<OnceLock<Node>>,
     connection_limit: Arc<OnceLock<ConnectionLimit>>,
-    limiter: Arc<OnceLock<Arc<Limiter>>>,
+    limiter: Arc<OnceLock<Arc<FileLimiter>>>,
     certificates: Arc<Mutex<Vec<Arc<ServerTls>>>>,
     config_file: Option<PathBuf>,
     examined: Arc<Mutex<Vec<(TlsInfo, CertUsage)>>>,
@@ -115,7 +115,7 @@ impl SignalTargets {
 
     /// Sets the limiter whose file SIGHUP reads again, and returns it. The file is read once more, because a SIGHUP
     /// may have come during the recovery.
-    pub fn set_limiter(&self, limiter: Limiter) -> Arc<Limiter> {
+    pub fn set_limiter(&self, limiter: FileLimiter) -> Arc<FileLimiter> {
         let limiter = self.limiter.get_or_init(|| Arc::new(limiter));
         limiter.reload();
         Arc::clone(limiter)

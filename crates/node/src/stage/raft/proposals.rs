@@ -7,7 +7,7 @@ use prost::Message as _;
 
 use super::changes::is_change;
 use super::{Effects, Input, Proposal, RaftStage};
-use crate::pacing::fair_queue::cost;
+use crate::admission::queue::cost;
 
 /// Most proposals held back while there is no leader. Beyond this the oldest is dropped, and its client times out.
 const HELD_PROPOSALS_MAX: usize = 5_000;

@@ -4,6 +4,7 @@ use ferrite_apply::Response as Applied;
 use ferrite_auth::{AuthInfo, Checker, Error as AuthError, State};
 use ferrite_membership::Version;
 use ferrite_node::Error;
+use ferrite_node::admission::limits::{Demand, Reservation};
 use ferrite_node::handle::decision::ANY_AUTH_REVISION;
 use ferrite_node::state::ProposalStage;
 use ferrite_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
@@ -13,7 +14,6 @@ use tonic::metadata::MetadataMap;
 
 use super::{LocalMember, audited};
 use crate::grpc::credentials::Caller;
-use crate::grpc::limits::{Demand, Reservation};
 use crate::grpc::{headers, status};
 use crate::telemetry::call_record::Stage;
 use crate::telemetry::spans;

@@ -8,6 +8,7 @@ use ferrite_apply::Response as Applied;
 use ferrite_auth::Checker;
 use ferrite_metrics::Operation;
 use ferrite_mvcc::kv;
+use ferrite_node::admission::limits::Demand;
 use ferrite_node::stage::slow_requests as slow;
 use ferrite_proto::etcdserverpb::kv_server::Kv;
 use ferrite_proto::etcdserverpb::request_op::Request as Op;
@@ -30,7 +31,6 @@ use super::{
     CallBudget, LocalMember, is_compressed, reads, requires_leader, traced, unexpected_response,
 };
 use crate::grpc::credentials::Caller;
-use crate::grpc::limits::Demand;
 use crate::grpc::own_body::{NoMessages, Outgoing, stream_response};
 use crate::grpc::status;
 use crate::telemetry::audit::Access;

@@ -33,6 +33,7 @@ use std::time::Instant;
 
 use ferrite_membership::Version;
 use ferrite_node::Node;
+use ferrite_node::admission::checks;
 use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::ResponseHeader;
 use ferrite_supervisor::Supervisor;
@@ -42,7 +43,7 @@ use tonic::{Code, Status};
 
 pub use self::call_budget::{CallBudget, WholeValues};
 use crate::grpc::credentials::Authenticator;
-use crate::grpc::limits::Limiter;
+use crate::grpc::limits::FileLimiter;
 use crate::grpc::{headers, status};
 use crate::net::refusal::BEHIND_DISK;
 
@@ -56,7 +57,7 @@ pub struct LocalMember {
     /// Authenticates callers.
     pub authenticator: Arc<Authenticator>,
     /// Enforces `--limits-file`; `None` without it.
-    pub limiter: Option<Arc<Limiter>>,
+    pub limiter: Option<Arc<FileLimiter>>,
 }
 
 /// The serving status that the health service reports.
@@ -217,10 +218,7 @@ impl LocalMember {
     /// Returns the status for the client.
     pub fn check_quota(&self, cost: u64) -> Result<(), Status> {
         let node = &self.node;
-        let Some(quota) = node.config().quota_bytes else {
-            return Ok(());
-        };
-        if cost == 0 || node.store().backend().size() + cost < quota {
+        if checks::fits_quota(node.config(), node.store().backend().size(), cost) {
             return Ok(());
         }
         node.raise_no_space();

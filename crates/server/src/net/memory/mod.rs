@@ -25,7 +25,6 @@ pub use self::reservation::Reservation;
 pub use self::responses::{LARGE_BYTES, Need, SMALL_BYTES};
 use crate::net::bulk_turns::BulkTurns;
 use crate::net::keepalive::Activity;
-use crate::net::write_turns::WriteTurns;
 
 /// Minimum time between two log entries about closed connections.
 const LOG_PAUSE: Duration = Duration::from_secs(10);
@@ -96,7 +95,6 @@ pub struct ConnectionMemory {
     room: Notify,
     has_waiters: AtomicBool,
     turns: BulkTurns,
-    pub(super) write_turns: WriteTurns,
 }
 
 /// The memory of one call. It is an extension of the call's request.
@@ -149,7 +147,6 @@ impl ClientMemory {
             room: Notify::new(),
             has_waiters: AtomicBool::new(false),
             turns: BulkTurns::default(),
-            write_turns: WriteTurns::default(),
         });
         self.connections.lock().list.push(Observed {
             connection: Arc::downgrade(&connection),

@@ -11,7 +11,6 @@ use ferrite_node::pacing::constants::SLOW_READ_TIME;
 
 use super::reservation::Kind;
 use super::{CallMemory, ClientMemory, ConnectionMemory, LARGE_BYTES, Reservation};
-use crate::net::write_turns::WriteTurns;
 
 /// Memory of a call besides its messages: the state of its stream, its headers and its futures.
 pub const CALL_BYTES: usize = 6 << 10;
@@ -117,11 +116,6 @@ impl CallMemory {
             true => Ok(self.count_request(bytes)),
             false => Err(Exhausted),
         }
-    }
-
-    /// The queue of the connection's writes.
-    pub fn write_turns(&self) -> &WriteTurns {
-        &self.connection.write_turns
     }
 
     /// Begins to follow the arrival of a request.

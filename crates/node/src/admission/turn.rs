@@ -1,17 +1,15 @@
 //! Makes the proposals of clients wait as [`FairQueue`] decides.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use ferrite_metrics::Metrics;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::queue::{Arrival, ConnectionId, Ending, FairQueue, Place, Sizes, Slot};
 use crate::config::Config;
 use crate::error::Error;
-use crate::pacing::fair_queue::{
-    Arrival, ConnectionId, Ending, FairQueue, Limits, Place, Slot, is_too_late,
-};
 
 /// A waiting caller. Its sender is dropped if the proposal is refused.
 type Caller = oneshot::Sender<Slot>;
@@ -26,8 +24,6 @@ struct State {
     queue: FairQueue<Caller>,
     /// When the last proposal was applied.
     progressed: Instant,
-    /// How long it was in raft.
-    commit_time: Duration,
 }
 
 /// A proposal's place in the queue, and then its slot. Dropping it gives up either.
@@ -40,13 +36,12 @@ pub(crate) struct Turn<'a> {
 }
 
 impl Admission {
-    pub(crate) fn new(config: &Config, now: Instant) -> Self {
-        let limits = Limits::for_memory(config.memory_limit);
+    pub(crate) fn new(config: &Config) -> Self {
+        let (now, unix_time) = (Instant::now(), UNIX_EPOCH.elapsed().unwrap_or_default());
         Admission {
             state: Mutex::new(State {
-                queue: FairQueue::new(limits),
+                queue: FairQueue::new(Sizes::for_memory(config.memory_limit), now, unix_time),
                 progressed: now,
-                commit_time: Duration::ZERO,
             }),
             metrics: Arc::clone(&config.metrics),
         }
@@ -56,6 +51,10 @@ impl Admission {
     pub(crate) fn costs(&self) -> (u64, u64) {
         let state = self.state.lock();
         (state.queue.in_raft(), state.queue.waiting())
+    }
+
+    pub(crate) fn refuses(&self, connection: ConnectionId) -> bool {
+        self.state.lock().queue.refuses(connection)
     }
 
     pub(crate) fn arrive(
@@ -94,7 +93,7 @@ impl Admission {
         while let Some((caller, slot)) = queue.next_turn(now) {
             match slot.map(|slot| caller.send(slot)) {
                 Some(Ok(())) => {}
-                Some(Err(slot)) => queue.release(slot, Ending::Unused),
+                Some(Err(slot)) => queue.release(slot, Ending::Unused, now),
                 None => self.metrics.pacing_refusals.inc(),
             }
         }
@@ -136,11 +135,6 @@ impl Turn<'_> {
         metrics.pacing_wait.observe(started.elapsed());
         self.waiting = None;
         self.slot = Some(slot);
-        let (now, commit_time) = (Instant::now(), self.admission.state.lock().commit_time);
-        if deadline.is_some_and(|it| is_too_late(now - started, it - now, commit_time)) {
-            metrics.pacing_refusals.inc();
-            return Err(Error::TooManyRequests);
-        }
         Ok(())
     }
 }
@@ -156,46 +150,10 @@ impl Drop for Turn<'_> {
         }
         if let Some(slot) = self.slot.take() {
             if self.ending == Ending::Applied {
-                (state.progressed, state.commit_time) = (now, now - slot.granted());
+                state.progressed = now;
             }
-            state.queue.release(slot, self.ending);
+            state.queue.release(slot, self.ending, now);
         }
         self.admission.wake(&mut state.queue, now);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_turn_that_comes_too_late_for_a_commit_is_refused() {
-        let (now, minute) = (Instant::now(), Duration::from_secs(60));
-        let queue = FairQueue::new(Limits {
-            window: 1,
-            waiting_max: u64::MAX,
-        });
-        let state = Mutex::new(State {
-            queue,
-            progressed: now,
-            commit_time: minute,
-        });
-        let admission = Admission {
-            state,
-            metrics: Arc::default(),
-        };
-        let [first, mut late, mut timely] = [(); 3].map(|()| {
-            admission
-                .arrive(ConnectionId(1), 1, now, None)
-                .expect("no deadline")
-        });
-        drop(first);
-        assert_eq!(
-            late.wait(minute, Some(now)).await,
-            Err(Error::TooManyRequests)
-        );
-        drop(late);
-        // It has less time than two commits take, but has hardly waited.
-        assert_eq!(timely.wait(minute, Some(now + minute)).await, Ok(()));
     }
 }

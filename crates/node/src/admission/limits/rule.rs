@@ -4,18 +4,44 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use ferrite_metrics::Metrics;
 use ferrite_metrics::cells::MetricVec;
-use ferrite_node::Node;
-use ferrite_node::pacing::fair_queue;
-use ferrite_node::pacing::rate::Rate;
+use ferrite_mvcc::Store;
 use parking_lot::Mutex;
-use tonic::Status;
 
 use super::demand::{self, Demand};
-use crate::config::limits_file::Rule;
+use super::rate::Rate;
+use crate::admission::queue;
 
 /// Each rule logs at most one exceeded limit in this time. The metrics count all of them.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// One rule of `--limits-file`.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Rule {
+    /// Its name in errors, logs and metrics.
+    pub name: String,
+    /// It applies only to this user.
+    pub user: Option<String>,
+    /// It applies only to keys that begin with this.
+    pub prefix: Option<String>,
+    /// Requests a second.
+    pub requests_per_second: Option<f64>,
+    /// Bytes of written keys and values a second.
+    pub bytes_per_second: Option<f64>,
+    /// Bytes that the current keys under the prefix may take.
+    pub stored_bytes: Option<u64>,
+    /// Requests above the limits are counted and logged, but pass.
+    pub log_only: bool,
+}
+
+/// A rule refuses a request.
+#[derive(Debug, thiserror::Error)]
+#[error("etcdserver: limit {rule:?} exceeded: {reason}")]
+pub struct Exceeded {
+    rule: String,
+    reason: String,
+}
 
 /// A rule with its state.
 pub(super) struct ActiveRule {
@@ -112,13 +138,14 @@ impl ActiveRule {
     /// Waits until the rates allow the request. Refuses it if requests that cost `waiting_max` wait already.
     pub(super) async fn wait(
         &self,
-        node: &Node,
+        store: &Store,
+        metrics: &Metrics,
         demand: Demand<'_>,
         waiting_max: u64,
-    ) -> Result<(), Status> {
+    ) -> Result<(), Exceeded> {
         let sent = |prefix| demand.sum_puts(prefix, &demand::sent_by).unsigned_abs();
         let written = || {
-            let measure = |put: &_| demand::written_by(node.store(), put);
+            let measure = |put: &_| demand::written_by(store, put);
             demand.sum_puts(self.prefix(), &measure).unsigned_abs()
         };
         let bytes = self.bytes.as_ref().filter(|_| sent(self.prefix()) > 0);
@@ -130,36 +157,40 @@ impl ActiveRule {
                 continue;
             }
             if !std::mem::replace(&mut is_reported, true) {
-                self.report(&node.metrics().limit_waits, "rate");
+                self.report(&metrics.limit_waits, "rate");
             }
             if self.rule.log_only {
                 continue;
             }
             let lines = self.requests.iter().chain(&self.bytes);
             if lines.map(Line::waiting).sum::<u64>() >= waiting_max {
-                self.report(&node.metrics().limit_refusals, "rate");
+                self.report(&metrics.limit_refusals, "rate");
                 return Err(self.refusal("too many requests wait for its rate"));
             }
-            line.wait(fair_queue::cost(sent(b"") as usize), amount)
-                .await;
+            line.wait(queue::cost(sent(b"") as usize), amount).await;
         }
         Ok(())
     }
 
     /// Reserves the bytes by which the request grows the prefix, or refuses it.
-    pub(super) fn reserve(&self, node: &Node, demand: Demand<'_>) -> Result<Option<Share>, Status> {
+    pub(super) fn reserve(
+        &self,
+        store: &Store,
+        metrics: &Metrics,
+        demand: Demand<'_>,
+    ) -> Result<Option<Share>, Exceeded> {
         let Some(limit) = self.rule.stored_bytes else {
             return Ok(None);
         };
-        let growth = demand.sum_puts(self.prefix(), &|put| node.store().growth_by(put));
+        let growth = demand.sum_puts(self.prefix(), &|put| store.growth_by(put));
         if growth <= 0 {
             return Ok(None);
         }
         // A write is in the store before its share is dropped, so in this order none is missed.
         let (share, growing) = Share::add(&self.growing, growth.unsigned_abs());
-        let wanted = node.store().prefix_size(self.prefix()) + growing;
+        let wanted = store.prefix_size(self.prefix()) + growing;
         if wanted > limit {
-            self.report(&node.metrics().limit_refusals, "stored-bytes");
+            self.report(&metrics.limit_refusals, "stored-bytes");
             if !self.rule.log_only {
                 let prefix = self.rule.prefix.as_deref().unwrap_or_default();
                 return Err(self.refusal(&format!(
@@ -170,9 +201,11 @@ impl ActiveRule {
         Ok(Some(share))
     }
 
-    fn refusal(&self, reason: &str) -> Status {
-        let name = &self.rule.name;
-        Status::resource_exhausted(format!("etcdserver: limit {name:?} exceeded: {reason}"))
+    fn refusal(&self, reason: &str) -> Exceeded {
+        Exceeded {
+            rule: self.rule.name.clone(),
+            reason: reason.to_owned(),
+        }
     }
 
     fn report(&self, counter: &MetricVec, limit: &str) {

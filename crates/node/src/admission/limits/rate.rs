@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::constants::{RATE_BURST, RATE_DEBT_MAX};
+use crate::pacing::constants::{RATE_BURST, RATE_DEBT_MAX};
 
 /// A number of requests or bytes a second.
 #[derive(Debug, Clone)]

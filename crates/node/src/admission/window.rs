@@ -1,0 +1,104 @@
+//! How much a member's clients may have in raft: what the cluster applies in a few times its shortest latency.
+//!
+//! A latency that is measured behind a full window would justify a larger window, again and again. So the window regularly shrinks
+//! to its minimum for one write, as TCP's BBR does. The members do that at the same full seconds, because each also waits for the
+//! writes of the others. If their clocks differ, a flood at several members can get a larger window than it needs.
+
+use std::time::{Duration, Instant};
+
+use crate::pacing::constants::{
+    LATENCY_FACTOR, LATENCY_TARGET_MAX, LATENCY_TARGET_MIN, PROBE_EVERY_TARGETS,
+    WINDOW_MIN_BYTES_PER_SECOND,
+};
+
+/// A write that enters raft.
+#[derive(Debug, Clone, Copy)]
+pub struct Sample {
+    /// When it does so.
+    pub granted: Instant,
+    /// The cost of the writes that are in the window before it.
+    pub ahead: u64,
+    /// How long the oldest write has been in raft.
+    pub oldest: Duration,
+    /// Its own cost.
+    pub cost: u64,
+}
+
+/// The window of one member. Its sizes are costs.
+#[derive(Debug)]
+pub struct Window {
+    min: u64,
+    max: u64,
+    size: u64,
+    /// An instant, and the time since 1970 at that instant.
+    origin: (Instant, Duration),
+    /// The second since 1970 in which the last probe was applied. So the writes of one standstill count as one probe.
+    probed: u64,
+    /// The shortest latencies from the last probe on, and in the interval before it. One slow probe must not open the window.
+    shortest: [Option<Duration>; 2],
+}
+
+impl Window {
+    /// Creates a window of the smallest size. `unix_time` is the time since 1970.
+    pub fn new(min: u64, max: u64, now: Instant, unix_time: Duration) -> Self {
+        Window {
+            min,
+            max,
+            size: min,
+            origin: (now, unix_time),
+            probed: 0,
+            shortest: [None; 2],
+        }
+    }
+
+    /// The time from proposal to apply at which the window stops growing.
+    pub fn target(&self) -> Duration {
+        let shortest = self.shortest.into_iter().flatten().min();
+        (shortest.unwrap_or_default() * LATENCY_FACTOR)
+            .clamp(LATENCY_TARGET_MIN, LATENCY_TARGET_MAX)
+    }
+
+    /// Whether a write may follow those in raft. Below the minimum there is room for a write of any size.
+    pub fn has_room(&self, write: Sample) -> bool {
+        self.is_below_min(write)
+            || (write.ahead + write.cost <= self.size && !self.is_probe_due(write.granted))
+    }
+
+    fn is_below_min(&self, write: Sample) -> bool {
+        let by_age =
+            write.oldest.min(LATENCY_TARGET_MAX).as_secs_f64() * WINDOW_MIN_BYTES_PER_SECOND as f64;
+        write.ahead < (by_age as u64).clamp(self.min, self.max)
+    }
+
+    /// Learns from a write that was applied.
+    pub fn observe(&mut self, write: Sample, now: Instant) {
+        let latency = (now - write.granted).max(Duration::from_micros(1));
+        if self.is_below_min(write) && self.is_probe_due(write.granted) {
+            self.probed = self.second(now);
+            self.shortest = [None, self.shortest[0]];
+        }
+        self.shortest[0] = Some(self.shortest[0].map_or(latency, |it| it.min(latency)));
+        let factor = self.target().div_duration_f64(latency);
+        let wanted = self
+            .min
+            .saturating_add(((write.ahead + write.cost) as f64 * factor) as u64);
+        // A quick write with little before it does not show that more would be slow.
+        if wanted > self.size || factor < 1.0 {
+            // Each write counts by its cost. A small one is quick if the large one before it was nearly applied.
+            let step = write.cost * u64::from(LATENCY_FACTOR - 1);
+            self.size = wanted
+                .clamp(self.size.saturating_sub(step), self.size + step)
+                .min(self.max);
+        }
+    }
+
+    fn is_probe_due(&self, now: Instant) -> bool {
+        // With powers of two, a distant member probes together with the near ones.
+        let seconds = ((self.target() * PROBE_EVERY_TARGETS).as_secs() + 1).next_power_of_two();
+        self.second(now) / seconds > self.probed / seconds
+    }
+
+    fn second(&self, at: Instant) -> u64 {
+        (self.origin.1 + (at - self.origin.0)).as_secs()
+    }
+}
