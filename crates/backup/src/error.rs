@@ -45,7 +45,7 @@ pub enum Error {
     TwoClusters(String, String),
     /// The cluster does not answer, and this endpoint may lead to another one.
     #[error(
-        "{0}; {1} is not used, because it was not seen in this cluster. If the cluster has moved, start the run with only its new endpoints"
+        "{0}; {1} is not used, because it may lead to another cluster. To use it, start the run without the endpoints that do not answer"
     )]
     UnprovedEndpoint(Box<Error>, String),
     /// The address of a backup is invalid.

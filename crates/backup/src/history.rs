@@ -74,6 +74,12 @@ impl History {
         keys: Identities,
     ) -> Result<Self, Error> {
         let catalog = Catalog::read_existing(&storage).await?;
+        let warnings = Vec::from_iter(
+            catalog
+                .state
+                .as_ref()
+                .and_then(|it| it.two_clusters_warning()),
+        );
         Ok(Self {
             storage,
             work: WorkDir::new(work_dir),
@@ -83,7 +89,7 @@ impl History {
             series: None,
             snapshot: None,
             used: None,
-            warnings: Vec::new(),
+            warnings,
         })
     }
 

@@ -95,6 +95,16 @@ pub fn age_max(every: Duration) -> Duration {
 }
 
 impl State {
+    /// A warning for readers, if the run has chosen between two clusters.
+    pub(crate) fn two_clusters_warning(&self) -> Option<String> {
+        let [own, other] =
+            [true, false].map(|is_own| self.endpoints.iter().find(|it| *it.1 == is_own));
+        Some(format!(
+            "this backup follows the cluster at {}, and {} leads to another one",
+            own?.0, other?.0
+        ))
+    }
+
     /// Whether an endpoint led to the cluster of the backup; `None` if that is unknown.
     pub(crate) fn is_own_endpoint(&self, name: &String) -> Option<bool> {
         let has_conflict = self.conflict.as_ref().is_some_and(|it| it.contains(name));

@@ -1,5 +1,6 @@
 //! Keeps the data of another cluster out of a series. An endpoint may be wrong, and a name or a load balancer may lead to two clusters.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use ferrite_bolt::ReadTx;
@@ -16,20 +17,74 @@ use crate::state::Sums;
 /// Time to live of the lease that two endpoints are compared with, in seconds. It matters only if the revocation fails.
 const PROOF_TTL: i64 = 60;
 
-/// Whether two endpoints, each with its last answer, lead to one cluster. Nothing that can be read tells a fresh copy apart, so
+/// What an endpoint says about its cluster.
+#[derive(Clone)]
+pub struct Answer {
+    /// Its ID, term and revision.
+    pub now: Current,
+    /// The client URLs of its members, by their IDs. Empty if they are unknown.
+    pub members: BTreeMap<u64, Vec<String>>,
+}
+
+impl Answer {
+    /// Asks an endpoint.
+    pub async fn of(client: &Client) -> Result<Self, Status> {
+        let now = query::current(client).await?;
+        let list = client
+            .cluster()
+            .member_list(pb::MemberListRequest::default())
+            .await?;
+        // A proxy lists itself, without an ID.
+        let members = list
+            .into_inner()
+            .members
+            .into_iter()
+            .filter(|it| it.id != 0);
+        Ok(Answer {
+            now,
+            members: members.map(|it| (it.id, it.client_urls)).collect(),
+        })
+    }
+
+    /// Whether this can be a later state of that cluster. A member that was forced into a new cluster has dropped the others.
+    pub fn continues(&self, earlier: &Answer) -> bool {
+        let kept = earlier
+            .members
+            .keys()
+            .filter(|id| self.members.contains_key(id));
+        self.now.cluster_id == earlier.now.cluster_id
+            && self.now.revision >= earlier.now.revision
+            && self.now.raft_term >= earlier.now.raft_term
+            && (self.members.is_empty() || kept.count() * 2 >= earlier.members.len())
+    }
+}
+
+/// Whether two endpoints, each with its last answer, lead to one cluster. A fresh copy can equal its original in all that can be read, so
 /// this grants a lease at the first endpoint and looks for it at the second. A lease without keys changes no revision.
 pub async fn is_same_cluster(
-    (one, ours): (&Client, Current),
-    (other, theirs): (&Client, Current),
+    (one, ours): (&Client, &Answer),
+    (other, theirs): (&Client, &Answer),
 ) -> Result<bool, Status> {
-    if ours.cluster_id != theirs.cluster_id {
+    if ours.now.cluster_id != theirs.now.cluster_id {
         return Ok(false);
     }
     let random = getrandom::u64().map_err(|error| Status::internal(error.to_string()))?;
     let id = (random >> 1 | 1).cast_signed();
-    one.lease()
+    match one
+        .lease()
         .lease_grant(pb::LeaseGrantRequest { id, ttl: PROOF_TTL })
-        .await?;
+        .await
+    {
+        // A full cluster grants no lease.
+        Err(status)
+            if status.message().ends_with("database space exceeded")
+                && !ours.members.is_empty()
+                && !theirs.members.is_empty() =>
+        {
+            return Ok(ours.members == theirs.members && ours.now.raft_term == theirs.now.raft_term);
+        }
+        granted => granted?,
+    };
     // A follower asks the leader for a lease's time, and a leader of etcd may not have applied the grant. The list is the member's own.
     let found = async {
         query::current(other).await?;

@@ -176,7 +176,7 @@ impl<'a> Session<'a> {
                 Err(error) => {
                     context.status.save_failed(&error);
                     if matches!(error, Error::TwoClusters(..)) {
-                        context.status.two_clusters(Some(&error));
+                        context.status.two_clusters(Some(error.to_string()));
                         if let Err(error) = store_endpoints(context, &mut state).await {
                             context.status.failed(&error);
                         }

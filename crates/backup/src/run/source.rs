@@ -9,8 +9,9 @@ use ferrite_client::{Client, Status};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
+use super::origin::{self, Answer};
 use super::query::{self, Current};
-use super::{origin, status};
+use super::status;
 use crate::error::Error;
 use crate::state::State;
 
@@ -36,7 +37,7 @@ struct Known {
     /// The chosen endpoint has failed, so the others are asked first.
     has_failed: bool,
     /// The last answer of the cluster.
-    last: Option<Current>,
+    last: Option<Answer>,
 }
 
 impl Known {
@@ -45,12 +46,8 @@ impl Known {
         matching.map(|it| *it.0).collect()
     }
 
-    fn is_continued_by(&self, now: Current) -> bool {
-        self.last.is_none_or(|last| {
-            now.cluster_id == last.cluster_id
-                && now.revision >= last.revision
-                && now.raft_term >= last.raft_term
-        })
+    fn is_continued_by(&self, answer: &Answer) -> bool {
+        self.last.as_ref().is_none_or(|last| answer.continues(last))
     }
 }
 
@@ -71,15 +68,26 @@ impl Source {
     /// Replaces what this run knows by what the last one has stored.
     pub fn recall(&self, state: &State) {
         let names = self.endpoints.iter().map(|it| &it.0).enumerate();
+        let mut is_own: BTreeMap<_, _> = names
+            .filter_map(|(at, name)| Some((at, state.is_own_endpoint(name)?)))
+            .collect();
+        // The user has decided between two clusters, by removing an endpoint.
+        let stored = state.endpoints.len() + state.conflict.iter().flatten().count();
+        if is_own.len() < stored && !state.endpoints.values().any(|it| *it) {
+            is_own.clear();
+        }
+        let now = Current {
+            revision: state.revision,
+            cluster_id: state.cluster_id,
+            raft_term: state.raft_term,
+        };
+        let last = (now.cluster_id != 0).then_some(Answer {
+            now,
+            members: BTreeMap::new(),
+        });
         *self.known.lock() = Known {
-            is_own: names
-                .filter_map(|(at, name)| Some((at, state.is_own_endpoint(name)?)))
-                .collect(),
-            last: (state.cluster_id != 0).then_some(Current {
-                revision: state.revision,
-                cluster_id: state.cluster_id,
-                raft_term: state.raft_term,
-            }),
+            is_own,
+            last,
             ..Known::default()
         };
         self.record([]);
@@ -109,6 +117,18 @@ impl Source {
     /// # Errors
     /// No endpoint of the cluster answers, or nothing shows which of two clusters is meant.
     pub async fn choose(&self) -> Result<(&Client, Current), Error> {
+        if let [(_, only)] = &self.endpoints[..] {
+            let now = query::current(only)
+                .await
+                .inspect_err(|_| forget_token(only))?;
+            self.record([(0, true)]);
+            return Ok((only, now));
+        }
+        let (at, answer) = self.choose_among_several().await?;
+        Ok((&self.endpoints[at].1, answer.now))
+    }
+
+    async fn choose_among_several(&self) -> Result<(usize, Answer), Error> {
         let known = self.known.lock().clone();
         let mut candidates = known.with(true);
         if candidates.is_empty() {
@@ -117,23 +137,23 @@ impl Source {
         if let Some(position) = candidates.iter().position(|it| Some(*it) == known.chosen) {
             candidates.rotate_left(position + usize::from(known.has_failed));
         }
-        let (at, now) = (self.first_answer(&known, &candidates).await)
-            .map_err(|status| self.explain(status, &candidates))?;
+        let (at, answer) = self.first_answer(&known, &candidates).await?;
         if known.chosen.is_none() {
-            self.compare_candidates(&known, &candidates, at, now)
+            self.compare_candidates(&known, &candidates, at, &answer)
                 .await?;
         }
         let mut latest = self.known.lock();
-        (latest.chosen, latest.last, latest.has_failed) = (Some(at), Some(now), false);
-        Ok((&self.endpoints[at].1, now))
+        (latest.chosen, latest.last, latest.has_failed) = (Some(at), Some(answer.clone()), false);
+        Ok((at, answer))
     }
 
-    /// A restored or replaced cluster is taken only if no candidate still leads to the earlier one.
+    /// A restored or forced cluster is taken only if no candidate still leads to the earlier one, and only at the chosen endpoint or at
+    /// most candidates. At any other single one, it may be a drill that answers during an outage.
     async fn first_answer(
         &self,
         known: &Known,
         candidates: &[usize],
-    ) -> Result<(usize, Current), Status> {
+    ) -> Result<(usize, Answer), Error> {
         let mut questions = JoinSet::new();
         for (position, &at) in (0..).zip(candidates) {
             let client = self.endpoints[at].1.clone();
@@ -142,23 +162,28 @@ impl Source {
                 Ok((at, ask(&client).await?))
             });
         }
-        let mut outcome = Err(Status::unavailable("there is no endpoint"));
+        let (mut changed, mut failure) = (Vec::new(), Status::unavailable("there is no endpoint"));
         while let Some(Ok(answer)) = questions.join_next().await {
             match answer {
-                Ok((_, now)) if known.is_continued_by(now) => return answer,
-                _ => outcome = outcome.or(answer),
+                Ok(answer) if known.is_continued_by(&answer.1) => return Ok(answer),
+                Ok(answer) => changed.push(answer),
+                Err(status) => failure = status,
             }
         }
-        outcome
-    }
-
-    fn explain(&self, status: Status, asked: &[usize]) -> Error {
-        match (0..self.endpoints.len()).find(|it| !asked.contains(it)) {
+        let is_majority = changed.len() * 2 > candidates.len();
+        if let Some(taken) = changed
+            .iter()
+            .find(|it| is_majority || known.chosen.is_none_or(|chosen| chosen == it.0))
+        {
+            return Ok(taken.clone());
+        }
+        let unasked = (0..self.endpoints.len()).find(|it| !candidates.contains(it));
+        Err(match changed.first().map(|it| it.0).or(unasked) {
             Some(at) => {
-                Error::UnprovedEndpoint(Box::new(status.into()), self.endpoints[at].0.clone())
+                Error::UnprovedEndpoint(Box::new(failure.into()), self.endpoints[at].0.clone())
             }
-            None => status.into(),
-        }
+            None => failure.into(),
+        })
     }
 
     /// Before its first choice, a run cannot know which of two clusters has left the other. It takes neither until all endpoints agree.
@@ -167,18 +192,19 @@ impl Source {
         known: &Known,
         candidates: &[usize],
         first: usize,
-        now: Current,
+        ours: &Answer,
     ) -> Result<(), Error> {
         let must_all_agree = !known.is_own.is_empty() && known.with(true).is_empty();
         let mut comparisons = JoinSet::new();
         for &at in candidates.iter().filter(|it| **it != first) {
             let [one, other] = [first, at].map(|it| self.endpoints[it].1.clone());
+            let ours = ours.clone();
             comparisons.spawn(async move {
                 let theirs = tokio::time::timeout(FIRST_ANSWER_TIMEOUT, ask(&other))
                     .await
                     .ok()?
                     .ok()?;
-                let is_same = origin::is_same_cluster((&one, now), (&other, theirs))
+                let is_same = origin::is_same_cluster((&one, &ours), (&other, &theirs))
                     .await
                     .ok()?;
                 Some((at, is_same, theirs))
@@ -186,7 +212,7 @@ impl Source {
         }
         let mut verdicts = BTreeMap::from([(first, true)]);
         for (at, is_same, theirs) in comparisons.join_all().await.into_iter().flatten() {
-            if !is_same && known.is_continued_by(theirs) == known.is_continued_by(now) {
+            if !is_same && known.is_continued_by(&theirs) == known.is_continued_by(ours) {
                 self.record(candidates.iter().map(|it| (*it, false)));
                 return Err(self.two_clusters(first, at));
             }
@@ -220,22 +246,23 @@ impl Source {
         std::future::pending().await
     }
 
-    /// Returns the cluster IDs and terms of both endpoints, if they were compared with these.
+    /// Returns the cluster IDs and terms of both endpoints, if they were one cluster with these.
     async fn compare(
         &self,
         at: usize,
         compared: Option<[(u64, u64); 2]>,
     ) -> Option<[(u64, u64); 2]> {
         self.known.lock().chosen.filter(|it| *it != at)?;
-        let other = &self.endpoints[at].1;
+        let (chosen, ours) = self.choose_among_several().await.ok()?;
+        let [one, other] = [chosen, at].map(|it| &self.endpoints[it].1);
         let theirs = ask(other).await.ok()?;
-        let (one, now) = self.choose().await.ok()?;
-        let terms = Some([now, theirs].map(|it| (it.cluster_id, it.raft_term)));
-        if terms != compared && !std::ptr::eq(one, other) {
-            let is_same = origin::is_same_cluster((one, now), (other, theirs))
+        let terms = Some([ours.now, theirs.now].map(|it| (it.cluster_id, it.raft_term)));
+        if terms != compared && chosen != at {
+            let is_same = origin::is_same_cluster((one, &ours), (other, &theirs))
                 .await
                 .ok()?;
             self.record([(at, is_same)]);
+            return terms.filter(|_| is_same);
         }
         terms
     }
@@ -248,10 +275,12 @@ impl Source {
             .first()
             .copied()
             .zip(known.with(false).first().copied());
-        (self.status).two_clusters(
-            pair.map(|(own, other)| self.two_clusters(own, other))
-                .as_ref(),
-        );
+        (self.status).two_clusters(pair.map(|(own, other)| {
+            format!(
+                "{}. The run saves the cluster of the first one",
+                self.two_clusters(own, other)
+            )
+        }));
     }
 
     fn two_clusters(&self, one: usize, other: usize) -> Error {
@@ -262,8 +291,8 @@ impl Source {
     }
 }
 
-async fn ask(client: &Client) -> Result<Current, Status> {
-    query::current(client)
+async fn ask(client: &Client) -> Result<Answer, Status> {
+    Answer::of(client)
         .await
         .inspect_err(|_| forget_token(client))
 }

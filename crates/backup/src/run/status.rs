@@ -237,8 +237,7 @@ impl Status {
     }
 
     /// Records whether the endpoints lead to two clusters, and reports a change.
-    pub(super) fn two_clusters(&self, error: Option<&crate::error::Error>) {
-        let text = error.map(ToString::to_string);
+    pub(super) fn two_clusters(&self, text: Option<String>) {
         let before = std::mem::replace(&mut *self.conflict.lock(), text.clone());
         if let Some(text) = text.filter(|it| Some(it) != before.as_ref()) {
             self.failed(&text);

@@ -34,7 +34,7 @@ async fn a_cluster_that_answers_only_during_an_outage_needs_its_own_endpoints() 
     let running = backup.start().await;
     own.member(0).kill9();
     recovered.start_all().await;
-    running.logs("was not seen in this cluster").await;
+    running.logs("may lead to another cluster").await;
     running.terminate().await;
     assert_eq!(backup.files("full-").len(), 1);
     backup.endpoints = recovered.endpoints().join(",");
@@ -63,10 +63,10 @@ async fn a_copy_does_not_enter_the_backup_even_during_an_outage() {
     running.logs("lead to two clusters").await;
     own.member(0).kill9();
     put(&copy.client(0), "key", "copy").await;
-    running.logs("was not seen in this cluster").await;
+    running.logs("may lead to another cluster").await;
     running.terminate().await;
     // The next run knows the copy, although only that answers.
-    let running = backup.start_until("was not seen in this cluster").await;
+    let running = backup.start_until("may lead to another cluster").await;
     own.start_all().await;
     backup
         .saved(put(&own.client(0), "later", "own").await)
@@ -89,10 +89,10 @@ async fn a_member_that_was_down_at_the_start_is_used_after_its_comparison() {
     let _running = backup.start().await;
     cluster.member(1).start();
     wait_until("the state names the member", async || {
-        let mut states = backup
-            .files("state")
-            .into_iter()
-            .flat_map(std::fs::read_to_string);
+        let files = std::fs::read_dir(backup.folder())
+            .expect("a folder")
+            .flatten();
+        let mut states = files.flat_map(|it| std::fs::read_to_string(it.path()));
         states.any(|it| it.contains(cluster.member(1).endpoint()))
     })
     .await;
@@ -100,4 +100,21 @@ async fn a_member_that_was_down_at_the_start_is_used_after_its_comparison() {
     backup
         .saved(put(&cluster.client(1), "key", "own").await)
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_member_does_not_replace_the_chosen_one_during_an_outage() {
+    let cluster = Cluster::builder().members(3).start().await;
+    let backup = Backup::of(&cluster);
+    let running = backup.start().await;
+    // The run can read only at the first two members then.
+    cluster.member(2).terminate().await;
+    backup
+        .saved(put(&cluster.client(0), "key", "own").await)
+        .await;
+    (0..2).for_each(|it| cluster.member(it).kill9());
+    cluster
+        .member(2)
+        .start_once_with(&["--force-new-cluster".to_owned()]);
+    running.logs("may lead to another cluster").await;
 }
