@@ -105,7 +105,6 @@ impl Overload {
     ) -> bool {
         let is_cut = matches!(self.state, State::Overloaded { .. }) && waited > OVERLOAD_PERIOD;
         self.has_refused |= is_cut;
-        // It would be applied after its caller has left. One that has hardly waited gets its chance, however short its timeout is.
-        is_cut || waited + commit_time.min(waited) >= timeout
+        is_cut || waited + commit_time >= timeout
     }
 }

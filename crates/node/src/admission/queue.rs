@@ -111,9 +111,18 @@ struct Writer<T> {
     /// The queue's clock when the connection began to wait, plus the cost of its turns since then.
     served: u64,
     overload: Overload,
+    /// Its last proposal was not answered, so its newest goes next. In their order, all might get their turn just before their deadline.
+    has_missed: bool,
 }
 
 impl<T> Writer<T> {
+    fn next(&self) -> Option<(&u64, &Waiting<T>)> {
+        match self.has_missed {
+            true => self.waiting.last_key_value(),
+            false => self.waiting.first_key_value(),
+        }
+    }
+
     fn tag(&self) -> Option<u64> {
         Some(self.served + self.waiting.first_key_value()?.1.cost)
     }
@@ -202,6 +211,7 @@ impl<T> FairQueue<T> {
             in_raft: 0,
             served: 0,
             overload: Overload::new(now),
+            has_missed: false,
         });
         writer.overload.count_arrival();
         if writer.waiting.is_empty() {
@@ -240,13 +250,14 @@ impl<T> FairQueue<T> {
                 timeout,
                 ..
             },
-        ) = self.writers.get(&connection)?.waiting.first_key_value()?;
+        ) = self.writers.get(&connection)?.next()?;
         let place = Place(connection, number);
         if !self.has_room(cost, now) {
             return Some((self.refuse_for_memory()?, None));
         }
         let overload = &mut self.writers.get_mut(&connection)?.overload;
-        if timeout.is_some_and(|it| overload.refuses_turn(now - arrived, it, self.window.target()))
+        if timeout
+            .is_some_and(|it| overload.refuses_turn(now - arrived, it, self.window.commit_time()))
         {
             return Some((self.cancel(place)?, None));
         }
@@ -279,13 +290,13 @@ impl<T> FairQueue<T> {
             _ => {}
         }
         if ending == Ending::Applied {
-            self.window.observe(slot.sample, now);
-            if let Some(Writer {
-                waiting, overload, ..
-            }) = self.writers.get_mut(&slot.connection)
-            {
-                let timeout = waiting.last_key_value().and_then(|it| it.1.timeout);
-                overload.count_applied(now, waiting.len(), timeout);
+            self.window.observe(slot.sample, self.waiting_cost > 0, now);
+        }
+        if let Some(writer) = self.writers.get_mut(&slot.connection) {
+            writer.has_missed = ending != Ending::Applied;
+            if !writer.has_missed {
+                let timeout = writer.waiting.last_key_value().and_then(|it| it.1.timeout);
+                (writer.overload).count_applied(now, writer.waiting.len(), timeout);
             }
         }
     }

@@ -1,6 +1,6 @@
 //! How much a member's clients may have in raft: what the cluster applies in a few times its shortest latency.
 //!
-//! A latency that is measured behind a full window would justify a larger window, again and again. So the window regularly shrinks
+//! A latency that is measured behind a full window would justify a larger window, again and again. So a full window regularly shrinks
 //! to its minimum for one write, as TCP's BBR does. The members do that at the same full seconds, because each also waits for the
 //! writes of the others. If their clocks differ, a flood at several members can get a larger window than it needs.
 
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::pacing::constants::{
     LATENCY_FACTOR, LATENCY_TARGET_MAX, LATENCY_TARGET_MIN, PROBE_EVERY_TARGETS,
-    WINDOW_MIN_BYTES_PER_SECOND,
+    WINDOW_MIN_BYTES_PER_SECOND, WINDOW_START_BYTES_PER_SECOND,
 };
 
 /// A write that enters raft.
@@ -36,6 +36,9 @@ pub struct Window {
     probed: u64,
     /// The shortest latencies from the last probe on, and in the interval before it. One slow probe must not open the window.
     shortest: [Option<Duration>; 2],
+    /// Whether a write was late while others waited, since the last probe. Only then must the next probe hold writes back.
+    was_full: bool,
+    last_latency: Duration,
 }
 
 impl Window {
@@ -48,6 +51,8 @@ impl Window {
             origin: (now, unix_time),
             probed: 0,
             shortest: [None; 2],
+            was_full: false,
+            last_latency: Duration::ZERO,
         }
     }
 
@@ -58,10 +63,16 @@ impl Window {
             .clamp(LATENCY_TARGET_MIN, LATENCY_TARGET_MAX)
     }
 
+    /// The time that the next write may take in raft. One standstill does not make it long.
+    pub fn commit_time(&self) -> Duration {
+        self.last_latency.min(self.target()) * 3 / 2
+    }
+
     /// Whether a write may follow those in raft. Below the minimum there is room for a write of any size.
     pub fn has_room(&self, write: Sample) -> bool {
         self.is_below_min(write)
-            || (write.ahead + write.cost <= self.size && !self.is_probe_due(write.granted))
+            || (write.ahead + write.cost <= self.size
+                && !(self.was_full && self.is_probe_due(write.granted)))
     }
 
     fn is_below_min(&self, write: Sample) -> bool {
@@ -71,14 +82,21 @@ impl Window {
     }
 
     /// Learns from a write that was applied.
-    pub fn observe(&mut self, write: Sample, now: Instant) {
+    pub fn observe(&mut self, write: Sample, others_wait: bool, now: Instant) {
+        let earlier_target = self.target();
         let latency = (now - write.granted).max(Duration::from_micros(1));
         if self.is_below_min(write) && self.is_probe_due(write.granted) {
-            self.probed = self.second(now);
+            (self.probed, self.was_full) = (self.second(now), false);
             self.shortest = [None, self.shortest[0]];
         }
         self.shortest[0] = Some(self.shortest[0].map_or(latency, |it| it.min(latency)));
         let factor = self.target().div_duration_f64(latency);
+        self.last_latency = latency;
+        self.was_full |= others_wait && factor < 1.0;
+        if self.target() >= 2 * earlier_target {
+            let start = self.target().as_secs_f64() * WINDOW_START_BYTES_PER_SECOND as f64;
+            self.size = (start as u64).clamp(self.size, self.max);
+        }
         let wanted = self
             .min
             .saturating_add(((write.ahead + write.cost) as f64 * factor) as u64);

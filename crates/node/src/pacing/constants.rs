@@ -15,9 +15,12 @@ pub const LATENCY_FACTOR: u32 = 3;
 pub const LATENCY_TARGET_MIN: Duration = Duration::from_millis(10);
 /// It grows at most until they take this long, which is well below the timeout of a request.
 pub const LATENCY_TARGET_MAX: Duration = Duration::from_secs(3);
-/// The smallest window holds this much for each second that its oldest write has been in raft. So the writes of 5,000 nodes do not
+/// The smallest window holds this much for each second that its oldest write has been in raft. So the writes of 10,000 nodes do not
 /// wait when a disk becomes slow, and a lost proposal does not hold the window.
-pub const WINDOW_MIN_BYTES_PER_SECOND: u64 = 2 << 20;
+pub const WINDOW_MIN_BYTES_PER_SECOND: u64 = 4 << 20;
+/// When the shortest latency has doubled, the window begins with this much for each second of its target. Growing from the minimum
+/// would take five round trips.
+pub const WINDOW_START_BYTES_PER_SECOND: u64 = 16 << 20;
 /// The shortest latency is measured again after at least this many of those times. A probe leaves raft empty for half of one.
 pub const PROBE_EVERY_TARGETS: u32 = 16;
 /// Most proposals of a member's clients in raft. It is below the backlog of 5,000 entries at which a member refuses

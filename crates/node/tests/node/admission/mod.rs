@@ -52,7 +52,7 @@ fn a_flood_hardly_delays_a_light_writer_on_any_member() {
             assert!(unlimited[1].latency(99, 0) > 700);
             assert!(seen[1].latency(99, 0) < 150, "{}", seen[1].latency(99, 0));
             assert!(seen[0].answers.len() * 4 > unlimited[0].answers.len() * 3);
-            assert_eq!(seen[0].refusals, [0; 0]);
+            assert_eq!(seen[0].failures, [0; 0]);
         }
     }
 }
@@ -89,7 +89,43 @@ fn the_window_follows_a_link_or_a_disk_that_becomes_slow() {
             "{}",
             seen.latency(90, 15_000)
         );
-        assert_eq!(seen.refusals, [0; 0]);
+        assert_eq!(seen.failures, [0; 0]);
+    }
+}
+
+#[test]
+fn a_steady_writer_with_short_deadlines_gets_its_rate_on_a_long_link() {
+    let steady = Clients {
+        timeout_ms: Some(700),
+        ..at_rate(|ms| usize::from(ms % 4 == 0))
+    };
+    for (long_from, settled) in [(0, 1_500), (5_000, 9_000)] {
+        let delays = |ms| if ms < long_from { local(ms) } else { (1, 400) };
+        let last = admitted(delays, &[steady])[0].failures.last().copied();
+        assert!(last < Some(settled), "{last:?}");
+    }
+}
+
+#[test]
+fn the_first_burst_on_a_long_link_does_not_wait_for_the_window_to_grow() {
+    let burst = at_rate(|ms| if ms == 5_000 { 150 } else { 0 });
+    assert!(admitted(|_| (1, 200), &[burst, light(0)])[0].latency(100, 0) < 400);
+}
+
+#[test]
+fn a_flood_at_another_member_gets_no_modest_writer_refused() {
+    let modest = Clients {
+        member: 1,
+        ..at_rate(|ms| usize::from(ms % 13 == 0))
+    };
+    for delays in [(1, 1), (20, 1), (1, 200)] {
+        assert_eq!(
+            admitted(|_| delays, &[modest, clients(64, MB)])[0]
+                .failures
+                .len(),
+            0,
+            "{delays:?}"
+        );
     }
 }
 
@@ -130,7 +166,7 @@ fn twice_the_capacity_is_served_from_a_short_queue() {
         let answers: usize = seen[1..].iter().map(|it| it.answers.len()).sum();
         assert!(answers as u64 > RUN_MS * 7 / 10, "{answers}");
         assert!(seen[1].latency(99, 6_000) < 500);
-        assert_eq!(seen[0].refusals, [0; 0]);
+        assert_eq!(seen[0].failures, [0; 0]);
     }
 }
 
@@ -141,7 +177,7 @@ fn refusals_end_with_the_overload_and_a_later_burst_passes() {
         25_000 => 4_000,
         _ => usize::from(ms % 2 == 0),
     });
-    let last = admitted(local, &[load])[0].refusals.last().copied();
+    let last = admitted(local, &[load])[0].failures.last().copied();
     assert!(matches!(last, Some(19_900..20_100)), "{last:?}");
 }
 
@@ -160,7 +196,7 @@ fn a_long_queue_that_is_served_in_time_causes_no_refusal() {
         at_rate(|ms| if ms < 3_000 { 2 } else { 0 }),
     ];
     for load in bursts.into_iter().chain([fixed_number, without_deadline]) {
-        assert_eq!(admitted(local, &[load])[0].refusals, [0; 0]);
+        assert_eq!(admitted(local, &[load])[0].failures, [0; 0]);
     }
     let standstill = |ms| {
         if (5_000..5_010).contains(&ms) {
@@ -170,7 +206,7 @@ fn a_long_queue_that_is_served_in_time_causes_no_refusal() {
         }
     };
     assert_eq!(
-        admitted(standstill, &[at_rate(|ms| usize::from(ms % 2 == 0))])[0].refusals,
+        admitted(standstill, &[at_rate(|ms| usize::from(ms % 2 == 0))])[0].failures,
         [0; 0]
     );
 }
@@ -196,10 +232,13 @@ fn a_turn_that_comes_too_late_for_a_commit_is_refused() {
         start + Duration::from_millis(ms)
     });
     queue.arrive(ConnectionId(1), 1, start, Some(at(110)), || "late");
-    queue.arrive(ConnectionId(1), 1, at(99), Some(at(110)), || "hasty");
+    queue.arrive(ConnectionId(1), 1, start, Some(at(300)), || "timely");
     queue.release(slot, Ending::Applied, at(100));
     assert!(matches!(queue.next_turn(at(100)), Some(("late", None))));
-    assert!(matches!(queue.next_turn(at(100)), Some(("hasty", Some(_)))));
+    assert!(matches!(
+        queue.next_turn(at(100)),
+        Some(("timely", Some(_)))
+    ));
 }
 
 #[test]
@@ -234,11 +273,11 @@ fn an_abandoned_proposal_counts_until_a_later_one_is_applied() {
         queue.arrive(ConnectionId(1), 1, now, None, || caller);
     }
     queue.release(slot, Ending::Abandoned, now);
-    let Some(("second", Some(slot))) = queue.next_turn(now) else {
+    let Some(("third", Some(slot))) = queue.next_turn(now) else {
         panic!("one proposal finds out whether raft has room");
     };
     assert!(queue.next_turn(now).is_none());
     queue.release(slot, Ending::Applied, now);
     assert_eq!(queue.in_raft(), 0);
-    assert!(matches!(queue.next_turn(now), Some(("third", Some(_)))));
+    assert!(matches!(queue.next_turn(now), Some(("second", Some(_)))));
 }

@@ -1,10 +1,12 @@
 //! The queues of three members before a model of raft, in simulated time: a device that takes the writes one by one and syncs
 //! them in batches, and then a link.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use ferrite_node::admission::queue::{Arrival, ConnectionId, Ending, FairQueue, Sizes, Slot, cost};
+use ferrite_node::admission::queue::{
+    Arrival, ConnectionId, Ending, FairQueue, Place, Sizes, Slot, cost,
+};
 
 /// The cost that the device writes in a millisecond.
 pub const BYTES_PER_MS: u64 = 50_000;
@@ -34,8 +36,8 @@ pub struct Clients {
 pub struct Seen {
     /// When each answered write was sent, and its latency.
     pub answers: Vec<(u64, u64)>,
-    /// When each refusal came.
-    pub refusals: Vec<u64>,
+    /// When each refusal or timeout came.
+    pub failures: Vec<u64>,
 }
 
 impl Seen {
@@ -52,69 +54,98 @@ impl Seen {
     }
 }
 
-/// A connection, and when it sent the write.
-type Write = (usize, u64);
+/// The deadline of a write, its connection, when it was sent, and its number in that millisecond.
+type Write = (u64, usize, u64, usize);
+
+enum Call {
+    Waiting(Place),
+    InRaft(Slot),
+}
+
+#[derive(Default)]
+struct Raft {
+    /// With their costs.
+    unsynced: VecDeque<(Write, u64)>,
+    /// The cost that the device has written of them.
+    written: u64,
+    sync_ends: u64,
+    /// With their times of arrival.
+    on_link: VecDeque<(Write, u64)>,
+}
+
+impl Raft {
+    /// Runs for a millisecond, and returns the applied writes.
+    fn step(&mut self, ms: u64, (sync, round_trip): (u64, u64)) -> Vec<Write> {
+        self.written += BYTES_PER_MS;
+        let is_free = ms >= self.sync_ends;
+        while let Some(&(write, cost)) = self
+            .unsynced
+            .front()
+            .filter(|it| is_free && it.1 <= self.written)
+        {
+            self.unsynced.pop_front();
+            (self.written, self.sync_ends) = (self.written - cost, ms + sync);
+            self.on_link.push_back((write, self.sync_ends + round_trip));
+        }
+        if self.unsynced.is_empty() {
+            self.written = 0;
+        }
+        let arrived = self.on_link.iter().take_while(|it| it.1 <= ms).count();
+        self.on_link.drain(..arrived).map(|it| it.0).collect()
+    }
+}
 
 /// `delays` returns the time of a sync and of a round trip at each millisecond.
 pub fn run(sizes: Sizes, delays: impl Fn(u64) -> (u64, u64), connections: &[Clients]) -> Vec<Seen> {
     let start = Instant::now();
-    let mut queues = [0, 3, 7]
-        .map(|skew| FairQueue::<Write>::new(sizes, start, Duration::from_millis(1_000_000 + skew)));
-    let (mut unsynced, mut device_free) = (VecDeque::<(Write, Slot)>::new(), 0);
-    // The cost that the device has written of those writes.
-    let mut written = 0;
-    let mut on_link = VecDeque::<(u64, Write, Slot)>::new();
+    let mut queues =
+        [0, 3, 7].map(|skew| FairQueue::new(sizes, start, Duration::from_millis(1_000_000 + skew)));
+    let (mut raft, mut calls) = (Raft::default(), BTreeMap::<Write, Call>::new());
     let mut seen = vec![Seen::default(); connections.len()];
     let mut ready = Vec::from_iter(connections.iter().map(|it| it.waiting_callers));
     for ms in 0..RUN_MS {
-        let now = start + Duration::from_millis(ms);
+        let (now, mut turns) = (start + Duration::from_millis(ms), Vec::new());
         for (at, clients) in connections.iter().enumerate() {
             let deadline = clients.timeout_ms.map(|it| now + Duration::from_millis(it));
-            for _ in 0..std::mem::take(&mut ready[at]).min(clients.waiting_callers)
-                + (clients.arrivals)(ms)
-            {
-                match queues[clients.member].arrive(
-                    ConnectionId(at as u64),
-                    cost(clients.bytes),
-                    now,
-                    deadline,
-                    || (at, ms),
-                ) {
-                    Arrival::Granted(slot) => unsynced.push_back(((at, ms), slot)),
-                    Arrival::Refused => seen[at].refusals.push(ms),
-                    Arrival::Waiting(_) => {}
+            let count = std::mem::take(&mut ready[at]).min(clients.waiting_callers);
+            let (id, cost) = (ConnectionId(at as u64), cost(clients.bytes));
+            for number in 0..count + (clients.arrivals)(ms) {
+                let write = (ms + clients.timeout_ms.unwrap_or(RUN_MS), at, ms, number);
+                match queues[clients.member].arrive(id, cost, now, deadline, || write) {
+                    Arrival::Granted(slot) => turns.push((write, Some(slot))),
+                    Arrival::Refused => turns.push((write, None)),
+                    Arrival::Waiting(place) => calls.extend([(write, Call::Waiting(place))]),
                 }
             }
         }
         for queue in &mut queues {
-            while let Some((write, slot)) = queue.next_turn(now) {
-                match slot {
-                    Some(slot) => unsynced.push_back((write, slot)),
-                    None => seen[write.0].refusals.push(ms),
-                }
+            turns.extend(std::iter::from_fn(|| queue.next_turn(now)));
+        }
+        for (write, slot) in turns {
+            if let Some(slot) = slot {
+                calls.insert(write, Call::InRaft(slot));
+                raft.unsynced
+                    .push_back((write, cost(connections[write.1].bytes)));
+            } else {
+                calls.remove(&write);
+                seen[write.1].failures.push(ms);
             }
         }
-        written += BYTES_PER_MS;
-        let (is_free, (sync, round_trip)) = (ms >= device_free, delays(ms));
-        while is_free
-            && let Some(((at, _), _)) = unsynced.front()
-            && let Some(rest) = written.checked_sub(cost(connections[*at].bytes))
-        {
-            (written, device_free) = (rest, ms + sync);
-            on_link.extend(
-                unsynced
-                    .pop_front()
-                    .map(|(write, slot)| (device_free + round_trip, write, slot)),
-            );
+        for write @ (_, at, sent, _) in raft.step(ms, delays(ms)) {
+            if let Some(Call::InRaft(slot)) = calls.remove(&write) {
+                queues[connections[at].member].release(slot, Ending::Applied, now);
+                seen[at].answers.push((sent, ms - sent));
+                ready[at] += 1;
+            }
         }
-        if unsynced.is_empty() {
-            written = 0;
-        }
-        let arrived = on_link.iter().take_while(|it| it.0 <= ms).count();
-        for (_, (at, sent), slot) in on_link.drain(..arrived) {
-            queues[connections[at].member].release(slot, Ending::Applied, now);
-            seen[at].answers.push((sent, ms - sent));
-            ready[at] += 1;
+        while let Some(expired) = calls.first_entry().filter(|it| it.key().0 <= ms) {
+            let ((_, at, ..), call) = expired.remove_entry();
+            let queue = &mut queues[connections[at].member];
+            match call {
+                Call::Waiting(place) => assert!(queue.cancel(place).is_some()),
+                Call::InRaft(slot) => queue.release(slot, Ending::Abandoned, now),
+            }
+            seen[at].failures.push(ms);
         }
     }
     seen
