@@ -67,6 +67,9 @@ pub struct State {
     /// For each endpoint that was compared, whether it led to the cluster of the backup.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub endpoints: BTreeMap<String, bool>,
+    /// The IDs of the members, if the run has several endpoints.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<u64>,
     /// Two endpoints that have led to different clusters. A run moves them to `endpoints`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conflict: Option<[String; 2]>,
@@ -95,14 +98,17 @@ pub fn age_max(every: Duration) -> Duration {
 }
 
 impl State {
-    /// A warning for readers, if the run has chosen between two clusters.
+    /// A warning for readers, if the run has seen two clusters.
     pub(crate) fn two_clusters_warning(&self) -> Option<String> {
         let [own, other] =
             [true, false].map(|is_own| self.endpoints.iter().find(|it| *it.1 == is_own));
-        Some(format!(
-            "this backup follows the cluster at {}, and {} leads to another one",
-            own?.0, other?.0
-        ))
+        let (other, _) = other?;
+        Some(match own {
+            Some((own, _)) => format!(
+                "this backup follows the cluster at {own}, and {other} leads to another one"
+            ),
+            None => "the endpoints of this backup lead to two clusters".to_owned(),
+        })
     }
 
     /// Whether an endpoint led to the cluster of the backup; `None` if that is unknown.

@@ -73,7 +73,7 @@ impl Source {
             .collect();
         // The user has decided between two clusters, by removing an endpoint.
         let stored = state.endpoints.len() + state.conflict.iter().flatten().count();
-        if is_own.len() < stored && !state.endpoints.values().any(|it| *it) {
+        if is_own.len() < stored && !is_own.values().any(|it| *it) {
             is_own.clear();
         }
         let now = Current {
@@ -83,7 +83,7 @@ impl Source {
         };
         let last = (now.cluster_id != 0).then_some(Answer {
             now,
-            members: BTreeMap::new(),
+            members: state.members.iter().map(|id| (*id, Vec::new())).collect(),
         });
         *self.known.lock() = Known {
             is_own,
@@ -95,8 +95,13 @@ impl Source {
 
     /// Writes what this run knows into a state.
     pub fn describe(&self, state: &mut State) {
-        let is_own = self.known.lock().is_own.clone().into_iter();
+        let Known { is_own, last, .. } = self.known.lock().clone();
+        state.members = last
+            .into_iter()
+            .flat_map(|it| it.members.into_keys())
+            .collect();
         state.endpoints = is_own
+            .into_iter()
             .map(|(at, it)| (self.endpoints[at].0.clone(), it))
             .collect();
         state.conflict = None;
@@ -121,6 +126,7 @@ impl Source {
             let now = query::current(only)
                 .await
                 .inspect_err(|_| forget_token(only))?;
+            self.known.lock().last = None;
             self.record([(0, true)]);
             return Ok((only, now));
         }
@@ -148,7 +154,7 @@ impl Source {
     }
 
     /// A restored or forced cluster is taken only if no candidate still leads to the earlier one, and only at the chosen endpoint or at
-    /// most candidates. At any other single one, it may be a drill that answers during an outage.
+    /// most known ones. At any other single one, it may be a drill that answers during an outage.
     async fn first_answer(
         &self,
         known: &Known,
@@ -170,10 +176,10 @@ impl Source {
                 Err(status) => failure = status,
             }
         }
-        let is_majority = changed.len() * 2 > candidates.len();
+        let is_majority = changed.len() * 2 > known.with(true).len();
         if let Some(taken) = changed
             .iter()
-            .find(|it| is_majority || known.chosen.is_none_or(|chosen| chosen == it.0))
+            .find(|it| is_majority || known.chosen == Some(it.0))
         {
             return Ok(taken.clone());
         }
@@ -270,11 +276,8 @@ impl Source {
     fn record(&self, verdicts: impl IntoIterator<Item = (usize, bool)>) {
         let mut known = self.known.lock();
         known.is_own.extend(verdicts);
-        let pair = known
-            .with(true)
-            .first()
-            .copied()
-            .zip(known.with(false).first().copied());
+        let own = known.chosen.or(known.with(true).first().copied());
+        let pair = own.zip(known.with(false).first().copied());
         (self.status).two_clusters(pair.map(|(own, other)| {
             format!(
                 "{}. The run saves the cluster of the first one",

@@ -117,4 +117,6 @@ async fn a_forced_member_does_not_replace_the_chosen_one_during_an_outage() {
         .member(2)
         .start_once_with(&["--force-new-cluster".to_owned()]);
     running.logs("may lead to another cluster").await;
+    running.terminate().await;
+    let _next = backup.start_until("may lead to another cluster").await;
 }
