@@ -68,14 +68,9 @@ impl Source {
     /// Replaces what this run knows by what the last one has stored.
     pub fn recall(&self, state: &State) {
         let names = self.endpoints.iter().map(|it| &it.0).enumerate();
-        let mut is_own: BTreeMap<_, _> = names
+        let is_own = names
             .filter_map(|(at, name)| Some((at, state.is_own_endpoint(name)?)))
             .collect();
-        // The user has decided between two clusters, by removing an endpoint.
-        let stored = state.endpoints.len() + state.conflict.iter().flatten().count();
-        if is_own.len() < stored && !is_own.values().any(|it| *it) {
-            is_own.clear();
-        }
         let now = Current {
             revision: state.revision,
             cluster_id: state.cluster_id,
@@ -144,6 +139,10 @@ impl Source {
             candidates.rotate_left(position + usize::from(known.has_failed));
         }
         let (at, answer) = self.first_answer(&known, &candidates).await?;
+        if !known.is_continued_by(&answer) {
+            // The other endpoints were seen in the earlier cluster.
+            (self.known.lock().is_own).retain(|it, is_own| *it == at || !*is_own);
+        }
         if known.chosen.is_none() {
             self.compare_candidates(&known, &candidates, at, &answer)
                 .await?;
@@ -192,7 +191,8 @@ impl Source {
         })
     }
 
-    /// Before its first choice, a run cannot know which of two clusters has left the other. It takes neither until all endpoints agree.
+    /// Before its first choice, a run cannot know which of two clusters has left the other. It takes neither until most endpoints agree,
+    /// and none disagrees.
     async fn compare_candidates(
         &self,
         known: &Known,
@@ -200,7 +200,7 @@ impl Source {
         first: usize,
         ours: &Answer,
     ) -> Result<(), Error> {
-        let must_all_agree = !known.is_own.is_empty() && known.with(true).is_empty();
+        let is_undecided = !known.is_own.is_empty() && known.with(true).is_empty();
         let mut comparisons = JoinSet::new();
         for &at in candidates.iter().filter(|it| **it != first) {
             let [one, other] = [first, at].map(|it| self.endpoints[it].1.clone());
@@ -224,7 +224,8 @@ impl Source {
             }
             verdicts.insert(at, is_same);
         }
-        if must_all_agree
+        if is_undecided
+            && verdicts.values().filter(|it| **it).count() * 2 <= candidates.len()
             && let Some(at) = candidates.iter().find(|it| verdicts.get(it) != Some(&true))
         {
             return Err(self.two_clusters(first, *at));
@@ -252,7 +253,7 @@ impl Source {
         std::future::pending().await
     }
 
-    /// Returns the cluster IDs and terms of both endpoints, if they were one cluster with these.
+    /// Returns the cluster IDs and terms of both endpoints, if they were compared with these.
     async fn compare(
         &self,
         at: usize,
@@ -263,12 +264,12 @@ impl Source {
         let [one, other] = [chosen, at].map(|it| &self.endpoints[it].1);
         let theirs = ask(other).await.ok()?;
         let terms = Some([ours.now, theirs.now].map(|it| (it.cluster_id, it.raft_term)));
-        if terms != compared && chosen != at {
+        let is_proved = terms == compared && self.known.lock().is_own.get(&at) == Some(&true);
+        if !is_proved && chosen != at {
             let is_same = origin::is_same_cluster((one, &ours), (other, &theirs))
                 .await
                 .ok()?;
             self.record([(at, is_same)]);
-            return terms.filter(|_| is_same);
         }
         terms
     }

@@ -15,13 +15,14 @@ fn backup_of_both(own: &Cluster, other: &Cluster) -> Backup {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_series_begins_while_two_clusters_answer() {
     let ((own, _), (other, _)) = (one_member().await, one_member().await);
-    let backup = backup_of_both(&own, &other);
+    let mut backup = backup_of_both(&own, &other);
     backup
         .start_until("lead to two clusters")
         .await
         .terminate()
         .await;
-    // The next run remembers that.
+    // The next run remembers that, also if one endpoint has another spelling.
+    backup.endpoints = format!("{},{}", own.member(0).address(), other.member(0).endpoint());
     own.member(0).kill9();
     let _running = backup.start_until("lead to two clusters").await;
     assert!(backup.files("full-").is_empty());
