@@ -230,6 +230,9 @@ impl Source {
         {
             return Err(self.two_clusters(first, *at));
         }
+        if is_undecided {
+            self.known.lock().is_own.clear();
+        }
         self.record(verdicts);
         Ok(())
     }
