@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ferrite_node::admission::queue::{Arrival, ConnectionId, Ending, cost};
+use ferrite_node::pacing::constants::ROOM_CHECK_INTERVAL;
 use ferrite_node::stage::raft::{Input, Proposal};
 
 use crate::member::name;
@@ -68,8 +69,13 @@ impl World {
         let now = self.instant(member_index);
         while let Some(running) = &mut self.members[member_index].running {
             let turns = &mut running.turns;
+            // Without a slot that could end, a waiting caller looks again later. The simulator does that at once.
+            let now = if turns.slots.is_empty() {
+                now + ROOM_CHECK_INTERVAL
+            } else {
+                now
+            };
             let Some((proposal, slot)) = turns.queue.next_turn(now) else {
-                // Only the end of a slot gives the next turn.
                 if turns.slots.is_empty() && !turns.places.is_empty() {
                     let member = name(member_index);
                     self.fail(format!("{member}: proposals wait, and none is in raft"));

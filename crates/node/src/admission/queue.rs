@@ -10,7 +10,8 @@ use super::overload::Overload;
 use super::window::{Sample, Window};
 use crate::memory::Budget;
 use crate::pacing::constants::{
-    LIGHT_BYTES, OVERLOAD_PERIOD, PROPOSAL_OVERHEAD_BYTES, WINDOW_MIN_BYTES, WINDOW_PROPOSALS,
+    LIGHT_BYTES, OVERLOAD_PERIOD, PROPOSAL_OVERHEAD_BYTES, ROUND_BYTES_MAX, WINDOW_MIN_BYTES,
+    WINDOW_MIN_BYTES_PER_SECOND, WINDOW_PROPOSALS,
 };
 
 /// Identifies a client connection among those that are open.
@@ -86,6 +87,8 @@ pub enum Arrival {
 #[derive(Debug)]
 struct Waiting<T> {
     cost: u64,
+    /// What its turn costs the connection.
+    charge: u64,
     arrived: Instant,
     timeout: Option<Duration>,
     caller: T,
@@ -124,7 +127,7 @@ impl<T> Writer<T> {
     }
 
     fn tag(&self) -> Option<u64> {
-        Some(self.served + self.waiting.first_key_value()?.1.cost)
+        Some(self.served + self.waiting.first_key_value()?.1.charge)
     }
 }
 
@@ -227,6 +230,7 @@ impl<T> FairQueue<T> {
         let place = Place(connection, self.number);
         let waiting = Waiting {
             cost,
+            charge: cost.min(ROUND_BYTES_MAX / (self.by_tag.len() as u64 + 1)),
             arrived: now,
             timeout: deadline.map(|it| it - now),
             caller: caller(),
@@ -239,12 +243,13 @@ impl<T> FairQueue<T> {
     }
 
     /// Returns the next caller whose wait is over: with a slot, or without one if it is refused. Call it after each
-    /// change, until it returns `None`.
+    /// change, and regularly while callers wait, until it returns `None`.
     pub fn next_turn(&mut self, now: Instant) -> Option<(T, Option<Slot>)> {
         let &(tag, connection) = self.by_tag.first()?;
         let (
             &number,
             &Waiting {
+                charge,
                 cost,
                 arrived,
                 timeout,
@@ -262,7 +267,7 @@ impl<T> FairQueue<T> {
             return Some((self.cancel(place)?, None));
         }
         self.clock = self.clock.max(tag);
-        let caller = self.take(place, cost)?;
+        let caller = self.take(place, charge)?;
         Some((caller, Some(self.grant(connection, cost, false, now))))
     }
 
@@ -301,9 +306,13 @@ impl<T> FairQueue<T> {
         }
     }
 
-    /// Only an applied proposal shows that abandoned ones have left raft. So one may always enter if no caller waits for those in raft.
+    /// Only an applied proposal shows that abandoned ones have left raft. So if no caller waits for those in raft, proposals enter one by one, at
+    /// the rate of the smallest window.
     fn has_room(&self, cost: u64, now: Instant) -> bool {
-        self.open_slots == 0
+        let is_paid = |it: &InRaft| {
+            now - it.granted >= Duration::from_millis(it.cost * 1_000 / WINDOW_MIN_BYTES_PER_SECOND)
+        };
+        (self.open_slots == 0 && self.in_raft.back().is_none_or(is_paid))
             || (self.in_raft.len() < WINDOW_PROPOSALS
                 && self.window.has_room(self.sample(cost, now)))
     }

@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use super::queue::{Arrival, ConnectionId, Ending, FairQueue, Place, Sizes, Slot};
 use crate::config::Config;
 use crate::error::Error;
+use crate::pacing::constants::ROOM_CHECK_INTERVAL;
 
 /// A waiting caller. Its sender is dropped if the proposal is refused.
 type Caller = oneshot::Sender<Slot>;
@@ -120,17 +121,18 @@ impl Turn<'_> {
         let metrics = &self.admission.metrics;
         metrics.pacing_waits.inc();
         let started = Instant::now();
-        let mut limit = started + timeout;
+        let mut limit = started + ROOM_CHECK_INTERVAL;
         let slot = loop {
             let end = deadline.map_or(limit, |deadline| deadline.min(limit));
             if let Ok(slot) = tokio::time::timeout_at(end.into(), &mut *receiver).await {
                 break slot.map_err(|_| Error::TooManyRequests)?;
             }
-            let extended = self.admission.state.lock().progressed + timeout;
-            if end < limit || extended <= limit {
+            let (now, state) = (Instant::now(), &mut *self.admission.state.lock());
+            if end < limit || now >= state.progressed.max(started) + timeout {
                 return Err(Error::Timeout);
             }
-            limit = extended;
+            self.admission.wake(&mut state.queue, now);
+            limit = now + ROOM_CHECK_INTERVAL;
         };
         metrics.pacing_wait.observe(started.elapsed());
         self.waiting = None;

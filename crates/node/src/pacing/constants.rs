@@ -23,6 +23,10 @@ pub const WINDOW_MIN_BYTES_PER_SECOND: u64 = 4 << 20;
 pub const WINDOW_START_BYTES_PER_SECOND: u64 = 16 << 20;
 /// The shortest latency is measured again after at least this many of those times. A probe leaves raft empty for half of one.
 pub const PROBE_EVERY_TARGETS: u32 = 16;
+/// A turn costs a connection at most its part of this. Equal bytes for hundreds of connections would starve a large write.
+pub const ROUND_BYTES_MAX: u64 = 8 << 20;
+/// Interval in which a waiting write looks for room. The window also opens by time, while no write arrives or ends.
+pub const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Most proposals of a member's clients in raft. It is below the backlog of 5,000 entries at which a member refuses
 /// proposals, so that a flood of small writes waits too.
 pub const WINDOW_PROPOSALS: usize = 4_096;

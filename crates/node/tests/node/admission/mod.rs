@@ -130,6 +130,22 @@ fn a_flood_at_another_member_gets_no_modest_writer_refused() {
 }
 
 #[test]
+fn large_writes_get_their_turn_beside_hundreds_of_connections() {
+    let all = [vec![clients(2, MB)], vec![clients(1, 20_000); 300]].concat();
+    assert!(admitted(local, &all)[0].latency(90, 0) < 1_000);
+}
+
+#[test]
+fn a_caller_that_gives_up_at_once_does_not_get_around_the_window() {
+    let hasty = Clients {
+        timeout_ms: Some(5),
+        arrivals: |ms| usize::from(ms % 10 == 0),
+        ..clients(0, MB)
+    };
+    assert!(admitted(local, &[light(1), hasty])[0].latency(99, 0) < 150);
+}
+
+#[test]
 fn equal_writers_keep_most_of_their_throughput() {
     for sync_ms in [1, 5, 30] {
         for (connections, count) in [(1, 64), (32, 1)] {
