@@ -24,6 +24,7 @@ const NODE: &[&str] = &[
     "threads",
     "recovery",
     "stage",
+    "admission",
     "pacing",
     "state",
     "channel",

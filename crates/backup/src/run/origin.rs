@@ -62,10 +62,10 @@ impl Answer {
 /// Whether two endpoints, each with its last answer, lead to one cluster. A fresh copy can equal its original in all that can be read, so
 /// this grants a lease at the first endpoint and looks for it at the second. A lease without keys changes no revision.
 pub async fn is_same_cluster(
-    (one, ours): (&Client, &Answer),
-    (other, theirs): (&Client, &Answer),
+    (one, reference): (&Client, &Answer),
+    (other, answer): (&Client, &Answer),
 ) -> Result<bool, Status> {
-    if ours.now.cluster_id != theirs.now.cluster_id {
+    if reference.now.cluster_id != answer.now.cluster_id {
         return Ok(false);
     }
     let random = getrandom::u64().map_err(|error| Status::internal(error.to_string()))?;
@@ -78,10 +78,11 @@ pub async fn is_same_cluster(
         // A full cluster grants no lease.
         Err(status)
             if status.message().ends_with("database space exceeded")
-                && !ours.members.is_empty()
-                && !theirs.members.is_empty() =>
+                && !reference.members.is_empty()
+                && !answer.members.is_empty() =>
         {
-            return Ok(ours.members == theirs.members && ours.now.raft_term == theirs.now.raft_term);
+            return Ok(reference.members == answer.members
+                && reference.now.raft_term == answer.now.raft_term);
         }
         granted => granted?,
     };

@@ -198,27 +198,27 @@ impl Source {
         known: &Known,
         candidates: &[usize],
         first: usize,
-        ours: &Answer,
+        reference: &Answer,
     ) -> Result<(), Error> {
         let is_undecided = !known.is_own.is_empty() && known.with(true).is_empty();
         let mut comparisons = JoinSet::new();
         for &at in candidates.iter().filter(|it| **it != first) {
             let [one, other] = [first, at].map(|it| self.endpoints[it].1.clone());
-            let ours = ours.clone();
+            let reference = reference.clone();
             comparisons.spawn(async move {
-                let theirs = tokio::time::timeout(FIRST_ANSWER_TIMEOUT, ask(&other))
+                let answer = tokio::time::timeout(FIRST_ANSWER_TIMEOUT, ask(&other))
                     .await
                     .ok()?
                     .ok()?;
-                let is_same = origin::is_same_cluster((&one, &ours), (&other, &theirs))
+                let is_same = origin::is_same_cluster((&one, &reference), (&other, &answer))
                     .await
                     .ok()?;
-                Some((at, is_same, theirs))
+                Some((at, is_same, answer))
             });
         }
         let mut verdicts = BTreeMap::from([(first, true)]);
-        for (at, is_same, theirs) in comparisons.join_all().await.into_iter().flatten() {
-            if !is_same && known.is_continued_by(&theirs) == known.is_continued_by(ours) {
+        for (at, is_same, answer) in comparisons.join_all().await.into_iter().flatten() {
+            if !is_same && known.is_continued_by(&answer) == known.is_continued_by(reference) {
                 self.record(candidates.iter().map(|it| (*it, false)));
                 return Err(self.two_clusters(first, at));
             }
@@ -263,13 +263,13 @@ impl Source {
         compared: Option<[(u64, u64); 2]>,
     ) -> Option<[(u64, u64); 2]> {
         self.known.lock().chosen.filter(|it| *it != at)?;
-        let (chosen, ours) = self.choose_among_several().await.ok()?;
+        let (chosen, reference) = self.choose_among_several().await.ok()?;
         let [one, other] = [chosen, at].map(|it| &self.endpoints[it].1);
-        let theirs = ask(other).await.ok()?;
-        let terms = Some([ours.now, theirs.now].map(|it| (it.cluster_id, it.raft_term)));
+        let answer = ask(other).await.ok()?;
+        let terms = Some([reference.now, answer.now].map(|it| (it.cluster_id, it.raft_term)));
         let is_proved = terms == compared && self.known.lock().is_own.get(&at) == Some(&true);
         if !is_proved && chosen != at {
-            let is_same = origin::is_same_cluster((one, &ours), (other, &theirs))
+            let is_same = origin::is_same_cluster((one, &reference), (other, &answer))
                 .await
                 .ok()?;
             self.record([(at, is_same)]);

@@ -70,8 +70,10 @@ impl Window {
 
     /// Whether a write may follow those in raft. Below the minimum there is room for a write of any size.
     pub fn has_room(&self, write: Sample) -> bool {
+        // With one large write at a time, a long link would be idle for each round trip.
+        let is_second = write.ahead < 2 * write.cost && write.ahead <= self.start_size();
         self.is_below_min(write)
-            || (write.ahead + write.cost <= self.size
+            || ((is_second || write.ahead + write.cost <= self.size)
                 && !(self.was_full && self.is_probe_due(write.granted)))
     }
 
@@ -94,8 +96,7 @@ impl Window {
         self.last_latency = latency;
         self.was_full |= others_wait && factor < 1.0;
         if self.target() >= 2 * earlier_target {
-            let start = self.target().as_secs_f64() * WINDOW_START_BYTES_PER_SECOND as f64;
-            self.size = (start as u64).clamp(self.size, self.max);
+            self.size = self.size.max(self.start_size());
         }
         let wanted = self
             .min
@@ -108,6 +109,10 @@ impl Window {
                 .clamp(self.size.saturating_sub(step), self.size + step)
                 .min(self.max);
         }
+    }
+
+    fn start_size(&self) -> u64 {
+        ((self.target().as_secs_f64() * WINDOW_START_BYTES_PER_SECOND as f64) as u64).min(self.max)
     }
 
     fn is_probe_due(&self, now: Instant) -> bool {

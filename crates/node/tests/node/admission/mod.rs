@@ -235,7 +235,7 @@ fn tiny(waiting_max: u64, now: Instant) -> (FairQueue<&'static str>, Slot) {
         waiting_max,
     };
     let mut queue = FairQueue::new(sizes, now, Duration::ZERO);
-    let Arrival::Granted(slot) = queue.arrive(ConnectionId(1), 100, now, None, || "first") else {
+    let Arrival::Granted(slot) = queue.arrive(ConnectionId(1), 500, now, None, || "first") else {
         panic!("a proposal of any size enters an idle queue");
     };
     (queue, slot)
