@@ -101,7 +101,7 @@ impl<T> Queue<T> {
         items.collect()
     }
 
-    /// Adds items and wakes nobody, so the caller must see to it that they are taken. Returns those that were not added.
+    /// Adds items without waking the receiver, so the caller must make a thread take them. Returns those that were not added.
     pub(super) fn push_quietly(&self, items: Vec<T>, is_limited: bool) -> Vec<T> {
         let mut items = items.into_iter();
         drop(self.add(
