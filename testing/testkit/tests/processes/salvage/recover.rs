@@ -232,6 +232,8 @@ async fn etcd_starts_from_the_result() {
     for (kinds, next) in [(&[Ferrite, Etcd][..], Etcd), (&[Etcd35], Etcd35)] {
         let cluster = quick().members(kinds.len()).kinds(kinds).start().await;
         let revision = put(&cluster.client(0), "key", "1").await;
+        // A single member of etcd 3.5.1 answers before the write is in its log (etcd-io/etcd#14370). It is there before the next answer.
+        calls::grant(&cluster.client(0), 1, 600).await;
         cluster.members().iter().for_each(Member::kill9);
         for member in cluster.members() {
             success(recover(member.data_dir(), &[]));
