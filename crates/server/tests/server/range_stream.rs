@@ -357,10 +357,19 @@ async fn unsupported_stream_options_are_refused() {
         sort_target: SortTarget::Value as i32,
         ..everything()
     };
-    let got = merged(pieces(&client, by_value).await.unwrap());
+    let got = merged(pieces(&client, by_value.clone()).await.unwrap());
     let keys: Vec<_> = got.kvs.iter().map(|kv| kv.key.clone()).collect();
     assert_eq!(keys.first().unwrap(), "k/8");
     assert_eq!(keys.last().unwrap(), "k/0");
+    put_all(
+        &client,
+        (9..30).map(|n| requests::put(format!("k/{n}"), "0")),
+    )
+    .await;
+    assert_eq!(
+        refused(&client, by_value).await,
+        (Code::Unimplemented, sort.to_owned())
+    );
 }
 
 /// A client that reads slowly must not make the server keep the whole range in memory.

@@ -148,6 +148,10 @@ impl RangeChunks {
             ..RangeResponse::default()
         };
         match next {
+            // The next message would begin after the last key of another order, and so repeat or omit keys.
+            Some(_) if self.returned < self.wanted && self.request.sort_target != 0 => {
+                return Err(RequestError::StreamSort);
+            }
             Some(next) if self.returned < self.wanted => {
                 self.request.key = next;
                 self.request.limit = next_limit(self.request.limit, size, self.target)
