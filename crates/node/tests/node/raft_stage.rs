@@ -379,19 +379,25 @@ fn a_leader_repeats_the_order_to_campaign_for_its_successor_only() {
     }
 }
 
+fn committed_change<R>(change: &impl prost::Message) -> Input<R> {
+    let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));
+    append.commit = LogIndex(1);
+    append.entries.push(Entry {
+        entry_type: EntryType::EntryConfChange as i32,
+        data: change.encode_to_vec().into(),
+        ..fixtures::entry(LogIndex(1), Term(1), "")
+    });
+    Input::Peer(append)
+}
+
 #[test]
 fn a_successor_campaigns_when_it_has_applied_a_change_unless_that_has_taken_long() {
     for (ticks, term) in [(2, Term(2)), (3, Term(1))] {
         let mut stage = stage((1..=4).map(MemberId).collect());
         let change = removal_of(MemberId(4));
-        let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));
-        append.commit = LogIndex(1);
-        append.entries.push(Entry {
-            entry_type: EntryType::EntryConfChange as i32,
-            data: change.encode_to_vec().into(),
-            ..fixtures::entry(LogIndex(1), Term(1), "")
-        });
-        let job = settle(&mut stage, Input::Peer(append)).apply.remove(0);
+        let job = settle(&mut stage, committed_change(&change))
+            .apply
+            .remove(0);
         settle(
             &mut stage,
             message(MessageType::MsgTimeoutNow, MemberId(2), Term(1)),
@@ -769,4 +775,19 @@ fn a_follower_whose_write_hangs_falls_silent_only_towards_a_leader_that_reads_no
             .collect();
         assert_eq!(stated, Vec::from_iter(0..answers));
     }
+}
+
+#[test]
+fn a_member_whose_campaign_waits_for_a_change_votes_for_another() {
+    let mut stage = stage((1..=4).map(MemberId).collect());
+    settle(&mut stage, committed_change(&removal_of(MemberId(4))));
+    stage.step((0..20).map(|_| tick()));
+    for _ in 0..20 {
+        settle(&mut stage, tick());
+        assert_eq!(stage.leadership().leader, MemberId::NONE);
+    }
+    let mut request = fixtures::message(MessageType::MsgVote, MemberId(3), MemberId(1), Term(2));
+    (request.index, request.log_term) = (LogIndex(1), Term(1));
+    settle(&mut stage, Input::Peer(request));
+    assert_eq!(stage.leadership().term, Term(2));
 }

@@ -45,6 +45,8 @@ impl<S: Storage> Raft<S> {
         };
         if self.election_elapsed >= self.randomized_election_timeout + delay && self.promotable() {
             self.election_elapsed = 0;
+            // The campaign may wait for the apply stage. With a leader, this member would ignore the other candidates meanwhile.
+            self.lead = NONE;
             self.hup(self.usual_campaign());
         }
     }

@@ -63,7 +63,10 @@ impl<R> RaftStage<R> {
         if self.raw.basic_status().soft_state.state == StateRole::Candidate {
             succession.restart();
             let ended = succession.leader();
-            self.count_as_refusal(ended);
+            // A leader that has started again sends its own vote.
+            if self.witnesses.stopped.contains(&ended) {
+                self.count_as_refusal(ended);
+            }
         }
         self.campaign_in_turn();
     }

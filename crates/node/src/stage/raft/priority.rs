@@ -270,7 +270,7 @@ impl<R> RaftStage<R> {
             && self.knows_leader()
             && self.raw.config().voters.contains(id)
             // A member of etcd that passes on the read of a removed member can take the refusal for its own removal.
-            && self.witnesses.own_removal.is_none()
+            && self.witnesses.own_removal <= Some(status.applied)
             && (self.priorities.own.steady_ticks >= election_ticks || self.is_within_rate(id));
         match wants_to_lead {
             true => self.tick_trial(status.applied.min(self.stored_index()), effects),
