@@ -145,7 +145,12 @@ impl Handler for PeerHandler {
         self.links
             .apply
             .push(crate::stage::apply::Input::Flush(reply));
-        flushed.recv().map_err(|_| "this member is stopping")?;
+        if takes_index {
+            // The commit may hang, and the quorum may need the receiver. The log has what the file lacks.
+            let _late = flushed.recv_timeout(self.config.request_timeout());
+        } else {
+            flushed.recv().map_err(|_| "this member is stopping")?;
+        }
         open(&self.links, msg, takes_index)
     }
 

@@ -71,6 +71,30 @@ async fn changes_from_before_a_received_database_never_reach_it() {
     cluster.hash_kv_all(0).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_leader_whose_commit_hangs_sends_the_last_committed_database() {
+    let _turn = beside_others().await;
+    let cluster = short_log()
+        .election_ms(2_000)
+        .variable("GOFAIL_HTTP", "127.0.0.1:0")
+        .start()
+        .await;
+    let leader = cluster.leader().await;
+    let late = cluster.member((leader + 1) % 3);
+    late.kill9();
+    leave_behind(&cluster, leader).await;
+    let failpoints = failpoints::address(cluster.member(leader)).await;
+    failpoints::set(&failpoints, "beforeCommit", r#"sleep("10m")"#);
+    put(&cluster.client(leader), "last", "v").await;
+    cluster.start_all().await;
+    late.await_log("applied snapshot").await;
+    assert_eq!(
+        get(&cluster.client(late.index()), "last").await.as_deref(),
+        Some("v")
+    );
+}
+
 /// The database of a leader, with the message that it would send.
 struct Transfer {
     cluster_id: u64,
