@@ -153,18 +153,22 @@ pub fn hash_kv(
         return Err(ContentError::FutureRevision.into());
     }
     let mut crc = crc32c::crc32c(Bucket::Key.name().as_bytes());
+    let mut is_ambiguous = false;
     if let Some(keys) = tx.bucket(Bucket::Key.name().as_bytes())? {
         let work = WorkDir::new(work_dir);
-        let mut kept = Vec::new();
+        let (mut kept, mut is_empty) = (Vec::new(), false);
         if compacted >= 0 {
             kept = visible(&keys, revision, &work)?;
             // If no key exists at this revision, members hash the revisions that the compaction has kept.
-            if kept.iter().all(|byte| *byte == 0) {
+            is_empty = kept.iter().all(|byte| *byte == 0);
+            if is_empty {
                 kept = visible(&keys, compacted, &work)?;
             }
         }
         let mut position = 0;
         visit(&keys, revision, |at, key, value| {
+            is_ambiguous |=
+                is_empty && compacted > 0 && at.tombstone && at.revision.main == revision;
             let is_kept = at.revision.main > compacted || has(&kept, position);
             position += 1;
             if is_kept {
@@ -179,6 +183,7 @@ pub fn hash_kv(
         compact_revision: compacted,
         hash_revision: revision,
         current_revision: current,
+        is_ambiguous,
     })
 }
 

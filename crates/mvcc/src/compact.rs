@@ -56,6 +56,7 @@ impl Store {
     /// # Errors
     /// The revision is already compacted (this includes every negative one) or in the future.
     pub fn compact(&self, revision: i64) -> Result<(), Error> {
+        let _no_repeated_read = self.compaction_gate.write();
         let mut writer = self.writer.lock();
         let previous = {
             let mut state = self.state.write();

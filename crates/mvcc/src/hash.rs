@@ -130,6 +130,7 @@ impl Store {
                     compact_revision: state.compacted,
                     hash_revision: at,
                     current_revision: state.current,
+                    is_ambiguous: false,
                 });
             }
             let rule = KeepRule::Read(

@@ -29,6 +29,8 @@ pub struct HashKv {
     pub hash_revision: i64,
     /// The current revision when the hash was requested.
     pub current_revision: i64,
+    /// Whether a compaction at this revision can change the hash, as in etcd. That is so if the revision has deleted the last key.
+    pub is_ambiguous: bool,
 }
 
 /// Hashes of the latest compactions by revision.
@@ -115,6 +117,8 @@ pub(crate) struct HashScan {
     parts: Vec<Part>,
     /// What the last compaction left, as long as no key is known to be kept. If none is, etcd hashes these revisions too.
     left_by_compaction: Option<Vec<Part>>,
+    has_keys: bool,
+    ends_with_deletion: bool,
     crc: u32,
 }
 
@@ -129,6 +133,8 @@ impl HashScan {
             // The list must not be copied under the lock of the index.
             parts: Vec::with_capacity(state.index.keys() + state.index.garbage()),
             left_by_compaction: Some(Vec::new()),
+            has_keys: false,
+            ends_with_deletion: false,
             crc: crc32c::crc32c(Bucket::Key.name().as_bytes()),
         }
     }
@@ -172,6 +178,7 @@ impl HashScan {
             compact_revision: self.compacted,
             hash_revision: self.revision,
             current_revision: state.read().current,
+            is_ambiguous: self.ends_with_deletion && !self.has_keys && self.compacted > 0,
         }))
     }
 
@@ -197,13 +204,13 @@ impl HashScan {
         }
         let is_visible_at = |at| !version.tombstone && history.at(at) == Some(version);
         // The search in the key's versions is skipped where its result changes nothing.
-        let is_undecided = self.left_by_compaction.is_some() || version.main <= self.compacted;
+        let is_undecided = !self.has_keys || version.main <= self.compacted;
         let is_visible = is_undecided && is_visible_at(self.revision);
+        let is_last_tombstone = version.tombstone && version.main == self.revision;
+        self.has_keys |= is_visible;
+        self.ends_with_deletion |= is_last_tombstone;
         // A compaction also keeps a tombstone exactly at its revision.
-        let is_last_tombstone = matches!(self.rule, KeepRule::Compaction)
-            && version.tombstone
-            && version.main == self.revision;
-        if is_visible || is_last_tombstone {
+        if is_visible || is_last_tombstone && matches!(self.rule, KeepRule::Compaction) {
             self.left_by_compaction = None;
         }
         if is_visible || version.main > self.compacted {

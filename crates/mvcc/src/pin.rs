@@ -1,6 +1,6 @@
 //! The versions that long reads still need.
 //!
-//! A compaction changes at once what new reads can see, and never waits for a reader. It removes all old versions except those that
+//! A compaction changes at once what new reads can see, and never waits for a pin. It removes all old versions except those that
 //! a pin names. A pin holds no page of the database file, so that commits go on reusing them.
 
 use std::collections::BTreeMap;

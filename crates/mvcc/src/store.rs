@@ -180,6 +180,8 @@ pub struct Store {
     pub(crate) state: RwLock<State>,
     /// The lock of the writer. It is taken before `state`.
     pub(crate) writer: Mutex<Writer>,
+    /// A read that compactions keep overtaking holds this lock, and the next compaction waits. It is taken before `writer`.
+    pub(crate) compaction_gate: RwLock<()>,
     pub(crate) hashes: Mutex<HashCache>,
     pub(crate) pins: Arc<Pins>,
     pub(crate) options: RestoreOptions,
@@ -212,6 +214,7 @@ impl Store {
                 spill: SpillWriter::default(),
                 spill_failure: None,
             }),
+            compaction_gate: RwLock::new(()),
             hashes: Mutex::default(),
             pins: Arc::default(),
             options,

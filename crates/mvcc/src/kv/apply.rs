@@ -96,7 +96,7 @@ pub fn range_txn(
     deferred: &mut Deferred,
 ) -> Result<TxnResponse, RequestError> {
     let empty = deferred.clone();
-    retry_if_compacted(0, || {
+    retry_if_compacted(store, 0, || {
         deferred.clone_from(&empty);
         range_txn_once(store, request, deferred)
     })

@@ -14,7 +14,7 @@ use crate::store::Store;
 /// # Errors
 /// The revision is compacted or in the future, or the database is damaged.
 pub fn range(store: &Store, request: &RangeRequest) -> Result<RangeResponse, RequestError> {
-    retry_if_compacted(request.revision, || {
+    retry_if_compacted(store, request.revision, || {
         execute(request, |options| {
             store.range(&request.key, &request.range_end, options)
         })
@@ -31,7 +31,7 @@ pub fn range_chunk(
     request: &RangeRequest,
     bytes_max: usize,
 ) -> Result<RangeResponse, RequestError> {
-    retry_if_compacted(request.revision, || {
+    retry_if_compacted(store, request.revision, || {
         execute(request, |options| {
             let options = RangeOptions {
                 skip_total: true,
@@ -53,7 +53,7 @@ pub fn range_if_short(
     request: &RangeRequest,
     bytes_max: usize,
 ) -> Result<Option<RangeResponse>, RequestError> {
-    retry_if_compacted(request.revision, || {
+    retry_if_compacted(store, request.revision, || {
         execute_if_short(request, bytes_max, |options| {
             store.range(&request.key, &request.range_end, options)
         })
@@ -96,20 +96,23 @@ pub fn count(
     Ok(store.range_uncounted(key, range_end, options)?.count)
 }
 
-/// Repeats a read of the current revision if a compaction overtakes it, up to three attempts in total.
+/// Repeats a read of the current revision if a compaction overtakes it. Compactions wait for the third attempt, as they do for every read in etcd.
 pub(super) fn retry_if_compacted<T>(
+    store: &Store,
     revision: i64,
     mut read: impl FnMut() -> Result<T, RequestError>,
 ) -> Result<T, RequestError> {
-    let tries = if revision <= 0 { 3 } else { 1 };
-    let mut result = read();
-    for _ in 1..tries {
-        if !matches!(result, Err(RequestError::Compacted)) {
-            break;
+    let compacted = store.compact_revision();
+    for _ in 0..2 {
+        match read() {
+            Err(RequestError::Compacted) if revision <= 0 => {}
+            result => return result,
         }
-        result = read();
     }
-    result
+    // Otherwise the request itself names a compacted revision.
+    let is_overtaken = store.compact_revision() != compacted;
+    let _gate = is_overtaken.then(|| store.compaction_gate.read());
+    read()
 }
 
 fn execute(

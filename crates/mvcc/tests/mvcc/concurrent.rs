@@ -11,7 +11,7 @@ use ferrite_mvcc::schema::Bucket;
 use ferrite_mvcc::{
     Backend, Error, FileView, MemFile, RangeOptions, ReadError, RestoreOptions, Store, Visit,
 };
-use ferrite_proto::etcdserverpb::{RangeRequest, TxnRequest, request_op::Request};
+use ferrite_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op::Request};
 
 use crate::common;
 use crate::common::TestLeases;
@@ -338,4 +338,44 @@ fn a_read_during_a_compaction_is_consistent_or_refused() {
         assert_eq!((response.kvs.len(), response.count), (KEYS, KEYS as i64));
         assert!(response.kvs.iter().all(|kv| kv.value == expected));
     }
+}
+
+#[test]
+fn a_long_transaction_of_the_current_revision_succeeds_beside_compactions() {
+    let mut member = common::Member::new();
+    for number in 0..KEYS {
+        member.put(&format!("k{number}"), "v");
+    }
+    let range = RangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        sort_order: 2,
+        sort_target: 3,
+        limit: 1,
+        ..RangeRequest::default()
+    };
+    let request = Some(Request::RequestRange(range));
+    let txn = TxnRequest {
+        success: vec![RequestOp { request }; 100],
+        ..TxnRequest::default()
+    };
+    let store = &member.store;
+    std::thread::scope(|scope| {
+        let reader = scope.spawn(|| kv::range_txn(store, &txn, &mut kv::Deferred::default()));
+        while !reader.is_finished() {
+            let mut write = store.write();
+            write.put(b"other", b"v", 0, &mut member.leases);
+            write.end();
+            store
+                .compact(store.current_revision())
+                .expect("a new revision");
+        }
+        assert_eq!(
+            reader
+                .join()
+                .expect("no panic")
+                .map(|it| it.responses.len()),
+            Ok(100)
+        );
+    });
 }

@@ -61,7 +61,12 @@ struct HashKvReply {
 
 impl PeerHashClient<'_> {
     /// Requests the hash at a revision from all other members at the same time, so that their time limits do not add up.
-    async fn hashes_at(&self, revision: Revision) -> Vec<PeerHash> {
+    /// An ambiguous hash is not compared.
+    async fn hashes_like(&self, own: HashKv) -> Vec<PeerHash> {
+        if own.is_ambiguous {
+            return Vec::new();
+        }
+        let revision = Revision(own.hash_revision);
         let mut requests = Vec::new();
         for member in self.cluster.members.values() {
             if member.id != self.member_id && !member.is_witness() && !member.peer_urls.is_empty() {
@@ -126,6 +131,7 @@ pub async fn ask_hash(
         compact_revision: reported.compact_revision,
         hash_revision: reported.hash_revision,
         current_revision: reported.header.revision,
+        is_ambiguous: false,
     })
 }
 
@@ -161,7 +167,7 @@ pub async fn check_at_start(asker: &PeerHashClient<'_>, store: &Arc<Store>) -> R
         .await
         .map_err(|error| format!("{own} failed to fetch hash ({error})"))?;
     let mut differs = false;
-    for peer in asker.hashes_at(Revision(hash.hash_revision)).await {
+    for peer in asker.hashes_like(hash).await {
         let Some(reported) = peer.hash.filter(|reported| reported.hash != hash.hash) else {
             continue;
         };
@@ -227,7 +233,7 @@ async fn check_newest(node: &Node) -> Result<(), String> {
         dialer: &node.config().dialer,
         timeout: node.config().request_timeout(),
     };
-    let peers = asker.hashes_at(Revision(before.hash_revision)).await;
+    let peers = asker.hashes_like(before).await;
     node.linearizable()
         .await
         .map_err(|error| error.to_string())?;
@@ -325,7 +331,7 @@ async fn check_compactions(node: &Node, checked: &mut Revision) {
         if hash.hash_revision <= checked.0 {
             break;
         }
-        let peers = asker.hashes_at(Revision(hash.hash_revision)).await;
+        let peers = asker.hashes_like(hash).await;
         if peers.is_empty() {
             continue;
         }
@@ -422,6 +428,7 @@ mod tests {
             compact_revision,
             hash_revision: 9,
             current_revision: 9,
+            is_ambiguous: false,
         }
     }
 
