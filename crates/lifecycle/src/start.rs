@@ -196,8 +196,18 @@ pub fn further_urls(own_urls: &[String], answers: &Answers) -> Vec<String> {
         .collect()
 }
 
+/// Whether a member without `--auto-rejoin` needs no other answer than this one. A member with a stalled disk lacks the latest additions.
+pub fn settles(flags: &Flags, answer: &Answer) -> bool {
+    answer.running().is_some_and(|it| {
+        let holder = Entries::at(&it.cluster, flags.own_urls()).holder;
+        flags.is_new
+            || holder.is_some_and(|it| !it.is_started())
+                && it.cluster.members.len() == flags.listed.members.len()
+    })
+}
+
 /// Decides the next step. With `--auto-rejoin`, `answers` must have an entry for each other listed URL and for each of
-/// [`further_urls`]. Without it, the directory must be empty, and one answer is enough, as in etcd.
+/// [`further_urls`]. Without it, the directory must be empty, and one answer [can be enough](settles).
 pub fn decide(flags: &Flags, directory: Directory, answers: &Answers) -> Step {
     let first = || sources(answers).next().map(|(_, it)| it.cluster.clone());
     let restored = sources(answers)
@@ -219,7 +229,7 @@ pub fn decide(flags: &Flags, directory: Directory, answers: &Answers) -> Step {
             .filter(|_| flags.is_new && !sources(answers).any(|(_, it)| has_run(it)))
         {
             Some(obstacle) => Step::End(obstacle),
-            None => Step::FollowFlags(first()),
+            None => Step::FollowFlags(newest_list(answers)),
         };
     }
     if sources(answers).any(|(_, running)| !running.is_untouched) {
@@ -237,6 +247,21 @@ pub fn decide(flags: &Flags, directory: Directory, answers: &Answers) -> Step {
         _ if !doubts.is_empty() => Step::Wait(Obstacle::Unanswered(doubts.join("; "))),
         _ => Step::FollowFlags(first()),
     }
+}
+
+/// The list of the member that has applied most. etcd does not state that, so the lists themselves decide beside it.
+fn newest_list(answers: &Answers) -> Option<Cluster> {
+    let have_roles = sources(answers).all(|(_, it)| it.role().is_some());
+    let newest = sources(answers).max_by_key(|(_, it)| {
+        let members = &it.cluster.members;
+        let applied = it.role().filter(|_| have_roles).map(|role| role.applied);
+        (
+            applied,
+            members.len(),
+            members.values().filter(|it| it.is_started()).count(),
+        )
+    });
+    newest.map(|(_, it)| it.cluster.clone())
 }
 
 /// Says why an answer leaves open whether its member has data.

@@ -38,8 +38,8 @@ use crate::supervisor::{Supervisor, flags_of};
 pub trait Members {
     /// Returns an answer for each URL.
     fn ask(&self, urls: &[String]) -> Answers;
-    /// The same, but it may return once one running member has answered.
-    fn ask_any(&self, urls: &[String]) -> Answers;
+    /// Asks the other listed members, until an answer [settles the start](start::settles).
+    fn ask_any(&self, flags: &Flags) -> Answers;
     /// Runs a search that begins at the addresses of `--join`.
     fn search(&self, search: Search) -> Found;
     /// Returns a random number.
@@ -282,7 +282,7 @@ impl Start<'_> {
             .tell(|it| it.found_no_log(is_empty, promise));
         let found = match flags.other_urls() {
             _ if joins => self.search(None),
-            listed if !flags.auto_rejoin => self.members.ask_any(&listed).into(),
+            _ if !flags.auto_rejoin => self.members.ask_any(&flags).into(),
             listed if listed.is_empty() => {
                 survey(self.members, flags.own_urls(), &self.members.callers()).into()
             }

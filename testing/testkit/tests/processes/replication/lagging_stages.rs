@@ -234,3 +234,66 @@ async fn a_member_whose_publication_is_inside_its_snapshot_does_not_wait_for_an_
     }
     assert!(snapshots > 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_new_member_does_not_take_the_list_of_a_stalled_one() {
+    let _turn = beside_others().await;
+    let builder = with_failpoints(4).election_ms(STABLE_ELECTION_MS);
+    let cluster = builder
+        .extra_args(&["--strict-reconfig-check=false"])
+        .start()
+        .await;
+    let leader = cluster.leader().await;
+    let [stalled, sound, new] = [1, 2, 3].map(|it| cluster.member((leader + it) % 4));
+    let (client, old_id) = (cluster.client(leader), id_of(&cluster, new.index()).await);
+    new.kill9();
+    std::fs::remove_dir_all(new.data_dir()).expect("a data directory");
+    failpoints::set(
+        &failpoints::address(stalled).await,
+        "beforeApplyOneConfChange",
+        r#"sleep("10m")"#,
+    );
+    calls::remove_member(&client, old_id).await;
+    let peer_urls = vec![new.peer_url().to_owned()];
+    calls::add_member(
+        &client,
+        pb::MemberAddRequest {
+            peer_urls,
+            is_learner: false,
+        },
+    )
+    .await;
+
+    let others = [cluster.member(leader), sound];
+    others.iter().for_each(|it| it.pause());
+    new.start_once_with(&["--initial-cluster-state=existing".to_owned()]);
+    // The stalled member answers first.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    others.iter().for_each(|it| it.resume());
+    new.ready(WAIT_TIMEOUT).await;
+    put_until_accepted(&cluster.client(new.index()), "joined").await;
+}
+
+/// The hash of that revision differs before and after its compaction, as in etcd.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_has_missed_the_compaction_of_an_emptied_store_passes_the_initial_check() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder()
+        .members(3)
+        .election_ms(STABLE_ELECTION_MS);
+    let cluster = builder
+        .extra_args(&["--feature-gates=InitialCorruptCheck=true"])
+        .start()
+        .await;
+    let leader = cluster.leader().await;
+    let late = cluster.member((leader + 1) % 3);
+    let client = cluster.client(late.index());
+    let revision = put(&client, "only", "v").await;
+    calls::compact(&client, revision).await;
+    calls::delete(&client, "only").await;
+    late.terminate().await;
+    calls::compact(&cluster.client(leader), revision + 1).await;
+    cluster.start_all().await;
+    assert!(late.log_contains("initial corruption checking passed"));
+}
