@@ -80,6 +80,17 @@ fn heavy_writers_keep_nine_tenths_of_their_rate_on_a_long_link() {
 }
 
 #[test]
+fn a_second_large_write_does_not_wait_for_the_round_trip_of_the_first() {
+    let large = Clients {
+        arrivals: |ms| usize::from(ms % 40 == 0),
+        ..clients(0, MB)
+    };
+    let seen = admitted(|_| (1, 30), &[large, light(0)]).remove(0);
+    assert_eq!(seen.failures.len(), 0);
+    assert!(seen.latency(99, 5_000) < 200, "{}", seen.latency(99, 5_000));
+}
+
+#[test]
 fn the_window_follows_a_link_or_a_disk_that_becomes_slow() {
     for slow in [(1, 200), (100, 1), (500, 1)] {
         let delays = |ms| if ms < 5_000 { local(ms) } else { slow };
