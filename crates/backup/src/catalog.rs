@@ -30,6 +30,8 @@ pub struct Series {
     pub reason: String,
     /// ID of the cluster; 0 if it is unknown.
     pub cluster_id: u64,
+    /// Whether at most half of the run's endpoints have led to the cluster.
+    pub is_unconfirmed: bool,
     /// Full snapshots in ascending order.
     pub fulls: Vec<File<FullName>>,
     /// Changes, in ascending order of the first revision. They may overlap.
@@ -134,6 +136,7 @@ impl Catalog {
             };
             if let Ok(info) = serde_json::from_slice::<SeriesInfo>(&info) {
                 series.reason = info.reason;
+                series.is_unconfirmed = info.unconfirmed;
                 series.cluster_id = info.cluster_id;
             } else {
                 series.reason = format!("the reason is unknown: {problem}");

@@ -43,6 +43,9 @@ pub enum Error {
     /// These endpoints serve different clusters.
     #[error("{0} and {1} lead to two clusters; correct --endpoints, and start the run again")]
     TwoClusters(String, String),
+    /// The endpoints lead to another cluster than before, for this reason.
+    #[error("{0}")]
+    ClusterReplaced(String),
     /// The cluster does not answer, and this endpoint may lead to another one.
     #[error(
         "{0}; {1} is not used, because it may lead to another cluster. To use it, start the run without the endpoints that do not answer"

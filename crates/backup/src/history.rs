@@ -10,6 +10,7 @@ use ferrite_proto::mvccpb::Event;
 
 use crate::catalog::{self, Catalog, Located, Plan, Series};
 use crate::changes::{self, Reader, Record};
+use crate::doubt;
 use crate::error::Error;
 use crate::moment::Moment;
 use crate::names::{ChangesName, Checksum, FullName};
@@ -134,7 +135,7 @@ impl History {
         self.used.as_ref()
     }
 
-    /// Why the chosen states may be older than the requested ones.
+    /// Why the chosen states may be older than the requested ones, or of another cluster.
     #[must_use]
     pub fn warnings(&self) -> &[String] {
         &self.warnings
@@ -159,7 +160,7 @@ impl History {
     /// Finds the revision of the requested state.
     ///
     /// # Errors
-    /// The backup does not contain it, or contains it more than once.
+    /// The backup does not contain it, contains it more than once, or has it from one of two clusters.
     pub async fn choose(&mut self, target: Target) -> Result<Chosen, Error> {
         let (series, revision) = match target {
             Target::Latest => self.latest()?,
@@ -168,6 +169,11 @@ impl History {
             }
             Target::At(at) => self.locate(at).await?,
         };
+        if self.series.is_none() {
+            let doubt = doubt::about(&self.catalog, &series)?;
+            self.warnings
+                .extend(doubt.filter(|it| !self.warnings.contains(it)));
+        }
         Ok(Chosen {
             cluster_id: self.series_named(&series).map_or(0, |one| one.cluster_id),
             series,

@@ -12,6 +12,7 @@ pub mod catalog;
 mod changes;
 pub mod choice;
 pub mod database;
+mod doubt;
 mod error;
 pub mod history;
 mod moment;

@@ -67,7 +67,7 @@ pub struct State {
     /// For each endpoint that was compared, whether it led to the cluster of the backup.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub endpoints: BTreeMap<String, bool>,
-    /// The IDs of the members, if the run has several endpoints.
+    /// The IDs of the members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<u64>,
     /// Two endpoints that have led to different clusters. A run moves them to `endpoints`.
@@ -299,4 +299,7 @@ pub struct SeriesInfo {
     pub cluster_id: u64,
     /// Why the series was started.
     pub reason: String,
+    /// At most half of the endpoints have led to the cluster, so it may be a copy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unconfirmed: bool,
 }

@@ -16,9 +16,10 @@ use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::Context;
 use super::leases::{self, Leases};
 use super::query::{Current, SILENCE_MAX, are_same, current, sums_of, watch_from};
+use super::{Context, origin};
+use crate::error::Error;
 use crate::history::revision;
 use crate::state::Sums;
 
@@ -51,6 +52,17 @@ pub struct Position {
     pub cluster_id: u64,
     /// The highest term of the cluster so far.
     pub raft_term: u64,
+}
+
+impl Position {
+    fn replacement(self, now: Current) -> Option<String> {
+        let earlier = Current {
+            revision: self.revision,
+            cluster_id: self.cluster_id,
+            raft_term: self.raft_term,
+        };
+        origin::replacement(now, earlier)
+    }
 }
 
 /// Complete revisions.
@@ -88,9 +100,7 @@ pub enum Received {
 
 /// Whether the cluster is proved to be another one than that of a position.
 async fn is_another(client: &Client, at: Position) -> Result<bool, Status> {
-    let now = current(client).await?;
-    if now.cluster_id != at.cluster_id || now.revision < at.revision || now.raft_term < at.raft_term
-    {
+    if at.replacement(current(client).await?).is_some() {
         return Ok(true);
     }
     match at.sums.zip(sums_of(client, at.revision).await?) {
@@ -187,6 +197,7 @@ impl Follower {
         self.expected = self.at.sums;
         let (client, now) = match context.source.choose().await {
             Ok(chosen) => chosen,
+            Err(Error::ClusterReplaced(reason)) => return Ended::Interrupted(reason),
             Err(error) => {
                 context
                     .status
@@ -194,7 +205,7 @@ impl Follower {
                 return Ended::Broken(None);
             }
         };
-        if let Some(reason) = self.is_replaced(now) {
+        if let Some(reason) = self.at.replacement(now) {
             return Ended::Interrupted(reason);
         }
         self.at.raft_term = now.raft_term;
@@ -279,22 +290,6 @@ impl Follower {
             sent.map_err(|_| Ended::Unused)?;
         }
         Ok(())
-    }
-
-    /// Returns the reason if the endpoints belong to another cluster, or the cluster was restored.
-    fn is_replaced(&self, now: Current) -> Option<String> {
-        if now.cluster_id != self.at.cluster_id {
-            return Some(format!(
-                "the endpoints belong to another cluster, {:x} instead of {:x}",
-                now.cluster_id, self.at.cluster_id
-            ));
-        }
-        (now.revision < self.at.revision || now.raft_term < self.at.raft_term).then(|| {
-            format!(
-                "the cluster was restored: it is at revision {}, and {} was saved",
-                now.revision, self.at.revision
-            )
-        })
     }
 
     async fn take(&mut self, context: &Context, response: pb::WatchResponse) -> Result<(), Ended> {

@@ -120,11 +120,7 @@ pub async fn run(
             state = owner::acquire(&context) => state?,
         };
         context.source.recall(&state);
-        let end = tokio::select! {
-            end = Session::run(&context, state, stop.as_mut()) => end,
-            never = context.source.compare_regularly(context.settings.every) => match never {},
-        };
-        match end {
+        match Session::run(&context, state, stop.as_mut()).await {
             End::Stopped => return Ok(()),
             End::Replaced => context.status.report(
                 "warn",

@@ -1,6 +1,6 @@
 //! Keeps the data of another cluster out of a series. An endpoint may be wrong, and a name or a load balancer may lead to two clusters.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use ferrite_bolt::ReadTx;
@@ -22,8 +22,8 @@ const PROOF_TTL: i64 = 60;
 pub struct Answer {
     /// Its ID, term and revision.
     pub now: Current,
-    /// The client URLs of its members, by their IDs. Empty if they are unknown.
-    pub members: BTreeMap<u64, Vec<String>>,
+    /// The IDs of its members. Empty if they are unknown.
+    pub members: BTreeSet<u64>,
 }
 
 impl Answer {
@@ -42,21 +42,36 @@ impl Answer {
             .filter(|it| it.id != 0);
         Ok(Answer {
             now,
-            members: members.map(|it| (it.id, it.client_urls)).collect(),
+            members: members.map(|it| it.id).collect(),
         })
     }
 
-    /// Whether this can be a later state of that cluster. A member that was forced into a new cluster has dropped the others.
-    pub fn continues(&self, earlier: &Answer) -> bool {
-        let kept = earlier
-            .members
-            .keys()
-            .filter(|id| self.members.contains_key(id));
-        self.now.cluster_id == earlier.now.cluster_id
-            && self.now.revision >= earlier.now.revision
-            && self.now.raft_term >= earlier.now.raft_term
-            && (self.members.is_empty() || kept.count() * 2 >= earlier.members.len())
+    /// Returns the reason if this cannot be a later state of that cluster. A member that was forced into a new cluster has dropped the others.
+    pub fn replaces(&self, earlier: &Answer) -> Option<String> {
+        let all = earlier.members.len();
+        let lost = earlier.members.difference(&self.members).count();
+        let is_forced = !self.members.is_empty() && lost > 0 && lost * 2 >= all;
+        replacement(self.now, earlier.now).or_else(|| {
+            is_forced
+                .then(|| format!("the cluster has dropped {lost} of its {all} members at once"))
+        })
     }
+}
+
+/// Returns the reason if the endpoints belong to another cluster than before, or the cluster was restored.
+pub fn replacement(now: Current, earlier: Current) -> Option<String> {
+    if now.cluster_id != earlier.cluster_id {
+        return Some(format!(
+            "the endpoints belong to another cluster, {:x} instead of {:x}",
+            now.cluster_id, earlier.cluster_id
+        ));
+    }
+    (now.revision < earlier.revision || now.raft_term < earlier.raft_term).then(|| {
+        format!(
+            "the cluster was restored: it is at revision {}, and {} was saved",
+            now.revision, earlier.revision
+        )
+    })
 }
 
 /// Whether two endpoints, each with its last answer, lead to one cluster. A fresh copy can equal its original in all that can be read, so
@@ -70,22 +85,9 @@ pub async fn is_same_cluster(
     }
     let random = getrandom::u64().map_err(|error| Status::internal(error.to_string()))?;
     let id = (random >> 1 | 1).cast_signed();
-    match one
-        .lease()
+    one.lease()
         .lease_grant(pb::LeaseGrantRequest { id, ttl: PROOF_TTL })
-        .await
-    {
-        // A full cluster grants no lease.
-        Err(status)
-            if status.message().ends_with("database space exceeded")
-                && !reference.members.is_empty()
-                && !answer.members.is_empty() =>
-        {
-            return Ok(reference.members == answer.members
-                && reference.now.raft_term == answer.now.raft_term);
-        }
-        granted => granted?,
-    };
+        .await?;
     // A follower asks the leader for a lease's time, and a leader of etcd may not have applied the grant. The list is the member's own.
     let found = async {
         query::current(other).await?;

@@ -24,6 +24,8 @@ pub struct Start {
     pub confirmed: Option<Moment>,
     /// The last full snapshot of the series.
     pub full: Option<FullName>,
+    /// The description of the series, if it [waits for a confirmation](confirm).
+    pub unconfirmed: Option<SeriesInfo>,
 }
 
 /// Finds the start of a session. `interrupted` is the reason why the last series cannot be continued.
@@ -35,11 +37,13 @@ pub async fn start(
     state: &State,
     interrupted: Option<String>,
 ) -> Result<Start, Error> {
-    let (client, now) = context.source.choose().await?;
+    let (client, now) = context.source.begin().await?;
+    let (is_confirmed, replacement) = (context.source.is_confirmed(), context.source.replacement());
     let catalog = Catalog::read(&context.storage).await?;
     let reason = match (interrupted, catalog.latest().zip(catalog.series.last())) {
         (Some(reason), _) => Some(reason),
         (None, None) => None,
+        (None, Some(_)) if replacement.is_some() => replacement,
         // The last series got no snapshot. The reason why the one before it has ended still holds.
         (None, Some(((series, _), last))) if series.name != last.name => Some(last.reason.clone()),
         (None, Some(((series, _), _))) if series.cluster_id == 0 => {
@@ -49,6 +53,11 @@ pub async fn start(
             "the endpoints belong to another cluster, {:x} instead of {:x}",
             now.cluster_id, series.cluster_id
         )),
+        (None, Some(((series, _), _)))
+            if context.source.is_new() && (series.is_unconfirmed || !is_confirmed) =>
+        {
+            Some("too few endpoints show that the cluster is the one of the last series".to_owned())
+        }
         (None, Some(((series, point), _))) => {
             if state.series == series.name
                 && let Some(at) = position_at(client, state, point.revision, now).await?
@@ -61,6 +70,12 @@ pub async fn start(
                     current: now.revision,
                     confirmed: (now.revision != point.revision).then_some(point.time),
                     full: series.fulls.last().map(|full| full.name.clone()),
+                    unconfirmed: series.is_unconfirmed.then(|| SeriesInfo {
+                        version: VERSION,
+                        cluster_id: series.cluster_id,
+                        reason: series.reason.clone(),
+                        unconfirmed: true,
+                    }),
                 });
             }
             Some("the state of the backup is missing or outdated, and does not show that the cluster is the same".to_owned())
@@ -76,6 +91,7 @@ pub async fn start(
         version: VERSION,
         cluster_id: now.cluster_id,
         reason: reason.unwrap_or_else(|| "the backup began".to_owned()),
+        unconfirmed: !is_confirmed,
     };
     Ok(Start {
         series: create(context, &catalog, &info).await?,
@@ -88,6 +104,7 @@ pub async fn start(
         current: now.revision,
         confirmed: None,
         full: None,
+        unconfirmed: info.unconfirmed.then_some(info),
     })
 }
 
@@ -130,10 +147,31 @@ async fn create(context: &Context, catalog: &Catalog, info: &SeriesInfo) -> Resu
         .iter()
         .filter_map(|one| names::series_number(&one.name));
     let series = names::series(numbers.max().unwrap_or(0) + 1, &context.run);
+    describe(context, &series, info).await?;
+    Ok(series)
+}
+
+/// Removes the mark of an unconfirmed series once more than half of the endpoints have led to its cluster.
+pub async fn confirm(context: Context, series: String, mut info: SeriesInfo) {
+    let text =
+        "the series is unconfirmed until more than half of the endpoints have led to its cluster";
+    context.status.report("warn", text);
+    info.unconfirmed = false;
+    loop {
+        tokio::time::sleep(context.settings.every).await;
+        if context.source.is_confirmed() {
+            match describe(&context, &series, &info).await {
+                Ok(()) => return context.status.report("info", "the series is confirmed"),
+                Err(error) => context.status.failed(&error),
+            }
+        }
+    }
+}
+
+async fn describe(context: &Context, series: &str, info: &SeriesInfo) -> Result<(), Error> {
     let text = serde_json::to_vec_pretty(info)
         .map_err(|error| Error::damaged(names::SERIES, error.to_string()))?;
     let name = format!("{series}/{}", names::SERIES);
     let content = Content::Bytes(text.into());
-    context.storage.put(&name, content).await?;
-    Ok(series)
+    context.storage.put(&name, content).await
 }

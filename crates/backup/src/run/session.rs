@@ -201,6 +201,7 @@ impl<'a> Session<'a> {
     fn new(context: &'a Context, state: &State, start: Start) -> Self {
         let clock = Clock::new(context.settings.clock);
         let now = clock.now();
+        context.source.note_series();
         let confirmed = start.confirmed.map_or(now, |at| at.min(now));
         if let Some(full) = &start.full {
             context.status.full(full.time, full.sum.bytes);
@@ -244,6 +245,14 @@ impl<'a> Session<'a> {
         let mut interval = tokio::time::interval(context.settings.every - self.margin() * 2);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
+        let mut comparing = Box::pin(context.source.compare_regularly(context.settings.every));
+        let confirming = (self.start.unconfirmed.take()).map(|info| {
+            Task::spawn(series::confirm(
+                context.clone(),
+                self.start.series.clone(),
+                info,
+            ))
+        });
         let end = loop {
             if self.save_at().is_some_and(|at| at <= Instant::now()) {
                 self.begin_save();
@@ -260,6 +269,7 @@ impl<'a> Session<'a> {
                     Some(Received::Interrupted(reason)) => break Err(reason),
                     None => self.changes = follow::start(context, self.recorder.last()),
                 },
+                reason = &mut comparing => break Err(reason),
                 _ = interval.tick() => self.tick(),
                 () = &mut timer, if save_at.is_some() => {}
                 probed = self.probing.finished() => self.probed(probed),
@@ -283,6 +293,7 @@ impl<'a> Session<'a> {
                 (checker, findings) = self.checking.finished() => self.checked(checker, findings),
             }
         };
+        drop((comparing, confirming));
         // A snapshot that is on its way may be of the cluster that has replaced the one of this series.
         (self.receiving, self.storing, self.checking) = (Task(None), Task(None), Task(None));
         context.is_copying.store(false, Ordering::Relaxed);

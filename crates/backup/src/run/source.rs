@@ -1,5 +1,7 @@
 //! Chooses the one endpoint from which a run reads. The endpoints may lead to two clusters, and a copy of the cluster has its ID and
 //! its past. So the run moves only to an endpoint that has [proved](origin::is_same_cluster) to lead to the same cluster.
+//!
+//! Only [`Source::begin`] takes a cluster without that proof, so a session never reads from two clusters.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,14 +12,14 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use super::origin::{self, Answer};
-use super::query::{self, Current};
+use super::query::Current;
 use super::status;
 use crate::error::Error;
 use crate::state::State;
 
 /// Time after which the next endpoint is asked too.
 const NEXT_ENDPOINT_DELAY: Duration = Duration::from_millis(200);
-/// Time for which the first choice waits for the other endpoints. One that is down must not hold up the backup.
+/// Time for which the start of a session waits for the other endpoints. One that is down must not hold up the backup.
 const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The endpoints of a run.
@@ -36,6 +38,10 @@ struct Known {
     chosen: Option<usize>,
     /// The chosen endpoint has failed, so the others are asked first.
     has_failed: bool,
+    /// The cluster was taken without a proof that it is the one of the last series, and has no series so far.
+    is_new: bool,
+    /// Why the cluster is known to be another one than that of the last series.
+    replacement: Option<String>,
     /// The last answer of the cluster.
     last: Option<Answer>,
 }
@@ -47,7 +53,13 @@ impl Known {
     }
 
     fn is_continued_by(&self, answer: &Answer) -> bool {
-        self.last.as_ref().is_none_or(|last| answer.continues(last))
+        self.last
+            .as_ref()
+            .is_none_or(|last| answer.replaces(last).is_none())
+    }
+
+    fn choose(&mut self, at: usize, answer: &Answer) {
+        (self.chosen, self.last, self.has_failed) = (Some(at), Some(answer.clone()), false);
     }
 }
 
@@ -78,7 +90,7 @@ impl Source {
         };
         let last = (now.cluster_id != 0).then_some(Answer {
             now,
-            members: state.members.iter().map(|id| (*id, Vec::new())).collect(),
+            members: state.members.iter().copied().collect(),
         });
         *self.known.lock() = Known {
             is_own,
@@ -91,10 +103,7 @@ impl Source {
     /// Writes what this run knows into a state.
     pub fn describe(&self, state: &mut State) {
         let Known { is_own, last, .. } = self.known.lock().clone();
-        state.members = last
-            .into_iter()
-            .flat_map(|it| it.members.into_keys())
-            .collect();
+        state.members = last.into_iter().flat_map(|it| it.members).collect();
         state.endpoints = is_own
             .into_iter()
             .map(|(at, it)| (self.endpoints[at].0.clone(), it))
@@ -112,25 +121,73 @@ impl Source {
         self.known.lock().has_failed = true;
     }
 
-    /// Returns a client of the cluster, and the cluster's state. It keeps the last choice while that endpoint answers.
+    /// Whether more than half of the endpoints have led to the cluster.
+    pub fn is_confirmed(&self) -> bool {
+        self.known.lock().with(true).len() * 2 > self.endpoints.len()
+    }
+
+    /// Whether nothing proves that the cluster is the one of the last series.
+    pub fn is_new(&self) -> bool {
+        self.known.lock().is_new
+    }
+
+    /// Why the cluster is known to be another one than that of the last series.
+    pub fn replacement(&self) -> Option<String> {
+        self.known.lock().replacement.clone()
+    }
+
+    /// Records that the cluster has its series.
+    pub fn note_series(&self) {
+        let mut known = self.known.lock();
+        (known.is_new, known.replacement) = (false, None);
+    }
+
+    /// Chooses the cluster of a session. It takes a restored or forced cluster only if no known endpoint leads to the earlier one.
     ///
     /// # Errors
-    /// No endpoint of the cluster answers, or nothing shows which of two clusters is meant.
-    pub async fn choose(&self) -> Result<(&Client, Current), Error> {
-        if let [(_, only)] = &self.endpoints[..] {
-            let now = query::current(only)
-                .await
-                .inspect_err(|_| forget_token(only))?;
-            self.known.lock().last = None;
-            self.record([(0, true)]);
-            return Ok((only, now));
+    /// No known endpoint answers, or nothing shows which of two clusters is meant.
+    pub async fn begin(&self) -> Result<(&Client, Current), Error> {
+        let known = self.known.lock().clone();
+        self.known.lock().is_new |= known.with(true).is_empty();
+        let candidates = self.candidates(&known);
+        let (at, answer) = self.first_answer(&known, &candidates).await?;
+        let replacement = known.last.as_ref().and_then(|last| answer.replaces(last));
+        if replacement.is_some() {
+            // The other endpoints were seen in the earlier cluster.
+            (self.known.lock().is_own).retain(|it, is_own| *it == at || !*is_own);
         }
-        let (at, answer) = self.choose_among_several().await?;
+        self.compare_candidates(&known, &candidates, at, &answer)
+            .await?;
+        let mut latest = self.known.lock();
+        let foreign = (latest.with(true).into_iter())
+            .find(|it| known.is_own.get(it) == Some(&false))
+            .map(|it| format!("{} has led to one of two clusters", self.endpoints[it].0));
+        latest.replacement = known.replacement.or(replacement).or(foreign);
+        latest.choose(at, &answer);
         Ok((&self.endpoints[at].1, answer.now))
     }
 
-    async fn choose_among_several(&self) -> Result<(usize, Answer), Error> {
+    /// Returns a client of the session's cluster, and the cluster's state. It keeps the last choice while that endpoint answers.
+    ///
+    /// # Errors
+    /// No endpoint of the cluster answers. With [`Error::ClusterReplaced`], the session must end.
+    pub async fn choose(&self) -> Result<(&Client, Current), Error> {
+        let (at, answer) = self.choose_endpoint().await?;
+        Ok((&self.endpoints[at].1, answer.now))
+    }
+
+    async fn choose_endpoint(&self) -> Result<(usize, Answer), Error> {
         let known = self.known.lock().clone();
+        let (at, answer) = self.first_answer(&known, &self.candidates(&known)).await?;
+        if let Some(reason) = known.last.and_then(|last| answer.replaces(&last)) {
+            return Err(Error::ClusterReplaced(reason));
+        }
+        self.known.lock().choose(at, &answer);
+        Ok((at, answer))
+    }
+
+    /// The endpoints to ask, in their order.
+    fn candidates(&self, known: &Known) -> Vec<usize> {
         let mut candidates = known.with(true);
         if candidates.is_empty() {
             candidates.extend(0..self.endpoints.len());
@@ -138,22 +195,10 @@ impl Source {
         if let Some(position) = candidates.iter().position(|it| Some(*it) == known.chosen) {
             candidates.rotate_left(position + usize::from(known.has_failed));
         }
-        let (at, answer) = self.first_answer(&known, &candidates).await?;
-        if !known.is_continued_by(&answer) {
-            // The other endpoints were seen in the earlier cluster.
-            (self.known.lock().is_own).retain(|it, is_own| *it == at || !*is_own);
-        }
-        if known.chosen.is_none() {
-            self.compare_candidates(&known, &candidates, at, &answer)
-                .await?;
-        }
-        let mut latest = self.known.lock();
-        (latest.chosen, latest.last, latest.has_failed) = (Some(at), Some(answer.clone()), false);
-        Ok((at, answer))
+        candidates
     }
 
-    /// A restored or forced cluster is taken only if no candidate still leads to the earlier one, and only at the chosen endpoint or at
-    /// most known ones. At any other single one, it may be a drill that answers during an outage.
+    /// Returns the first answer that continues the cluster, or else the first other one.
     async fn first_answer(
         &self,
         known: &Known,
@@ -167,23 +212,16 @@ impl Source {
                 Ok((at, ask(&client).await?))
             });
         }
-        let (mut changed, mut failure) = (Vec::new(), Status::unavailable("there is no endpoint"));
+        let (mut changed, mut failure) = (None, Status::unavailable("there is no endpoint"));
         while let Some(Ok(answer)) = questions.join_next().await {
             match answer {
                 Ok(answer) if known.is_continued_by(&answer.1) => return Ok(answer),
-                Ok(answer) => changed.push(answer),
+                Ok(answer) => changed = changed.or(Some(answer)),
                 Err(status) => failure = status,
             }
         }
-        let is_majority = changed.len() * 2 > known.with(true).len();
-        if let Some(taken) = changed
-            .iter()
-            .find(|it| is_majority || known.chosen == Some(it.0))
-        {
-            return Ok(taken.clone());
-        }
         let unasked = (0..self.endpoints.len()).find(|it| !candidates.contains(it));
-        Err(match changed.first().map(|it| it.0).or(unasked) {
+        changed.ok_or_else(|| match unasked {
             Some(at) => {
                 Error::UnprovedEndpoint(Box::new(failure.into()), self.endpoints[at].0.clone())
             }
@@ -191,7 +229,7 @@ impl Source {
         })
     }
 
-    /// Before its first choice, a run cannot know which of two clusters has left the other. It takes neither until most endpoints agree,
+    /// At the start of a session, a run cannot know which of two clusters has left the other. It takes neither until most endpoints agree,
     /// and none disagrees.
     async fn compare_candidates(
         &self,
@@ -238,32 +276,36 @@ impl Source {
     }
 
     /// Compares each endpoint with the chosen one, and again when either has been silent or has another term. A member that leaves
-    /// its cluster for a new one begins a term there.
-    pub async fn compare_regularly(
-        self: &Arc<Self>,
-        interval: Duration,
-    ) -> std::convert::Infallible {
+    /// its cluster for a new one begins a term there. Returns the reason when the cluster was replaced.
+    pub async fn compare_regularly(self: &Arc<Self>, interval: Duration) -> String {
         let mut tasks = JoinSet::new();
         for at in 0..self.endpoints.len() {
             let (source, mut compared) = (Arc::clone(self), None);
             tasks.spawn(async move {
                 loop {
                     tokio::time::sleep(interval).await;
-                    compared = source.compare(at, compared).await;
+                    let earlier = compared.take();
+                    match source.choose_endpoint().await {
+                        Ok(chosen) => compared = source.compare(at, chosen, earlier).await,
+                        Err(Error::ClusterReplaced(reason)) => return reason,
+                        Err(_) => {}
+                    }
                 }
             });
         }
-        std::future::pending().await
+        match tasks.join_next().await {
+            Some(Ok(reason)) => reason,
+            _ => std::future::pending().await,
+        }
     }
 
     /// Returns the cluster IDs and terms of both endpoints, if they were compared with these.
     async fn compare(
         &self,
         at: usize,
+        (chosen, reference): (usize, Answer),
         compared: Option<[(u64, u64); 2]>,
     ) -> Option<[(u64, u64); 2]> {
-        self.known.lock().chosen.filter(|it| *it != at)?;
-        let (chosen, reference) = self.choose_among_several().await.ok()?;
         let [one, other] = [chosen, at].map(|it| &self.endpoints[it].1);
         let answer = ask(other).await.ok()?;
         let terms = Some([reference.now, answer.now].map(|it| (it.cluster_id, it.raft_term)));
@@ -280,7 +322,7 @@ impl Source {
     fn record(&self, verdicts: impl IntoIterator<Item = (usize, bool)>) {
         let mut known = self.known.lock();
         known.is_own.extend(verdicts);
-        let own = known.chosen.or(known.with(true).first().copied());
+        let own = known.with(true).first().copied();
         let pair = own.zip(known.with(false).first().copied());
         (self.status).two_clusters(pair.map(|(own, other)| {
             format!(

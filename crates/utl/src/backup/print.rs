@@ -158,6 +158,7 @@ pub fn list(form: OutputFormat, catalog: &Catalog) -> Result<(), Failure> {
                 "bytes": span.bytes,
                 "gapBefore": gap,
                 "series": series.number(),
+                "unconfirmed": series.is_unconfirmed,
             }));
             rows.push((span.clone(), gap, series.number()));
             previous = Some((span.to.revision, series.cluster_id));
@@ -204,6 +205,12 @@ pub fn list(form: OutputFormat, catalog: &Catalog) -> Result<(), Failure> {
                 console::line("nothing can be restored: there is no complete full snapshot");
             } else {
                 console::out(table::render(&header, &part).as_bytes());
+            }
+            for series in catalog.series.iter().filter(|it| it.is_unconfirmed) {
+                let number = series.number();
+                console::line(&format!(
+                    "unconfirmed: at most half of the endpoints have led to the cluster of series {number}"
+                ));
             }
             for name in cut {
                 console::line(&format!("damaged: {name} was cut off"));

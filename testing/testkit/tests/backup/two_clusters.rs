@@ -45,9 +45,8 @@ async fn a_cluster_that_answers_only_during_an_outage_needs_its_own_endpoints() 
         .await;
 }
 
-/// The copy has the same IDs and the same data when the run first sees it.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_copy_does_not_enter_the_backup_even_during_an_outage() {
+/// A running cluster with one key, and a stopped copy of its disk.
+async fn cluster_and_copy() -> (Cluster, Cluster) {
     let ((own, client), copy) = (one_member().await, Cluster::builder().build());
     put(&client, "key", "own").await;
     own.member(0).terminate().await;
@@ -58,6 +57,66 @@ async fn a_copy_does_not_enter_the_backup_even_during_an_outage() {
     ];
     assert_eq!(run("cp".as_ref(), &arguments, WAIT_TIMEOUT).code(), Some(0));
     own.start_all().await;
+    (own, copy)
+}
+
+#[track_caller]
+fn assert_restore_needs_a_series(backup: &Backup) {
+    let outcome = backup.outcome("restore", &["--data-dir", &backup.scratch("refused")]);
+    assert!(
+        outcome.code() != Some(0) && outcome.stderr.contains("add --series"),
+        "{outcome:?}"
+    );
+}
+
+#[track_caller]
+fn assert_reads(backup: &Backup, flags: &[&str], value: &str, warning: &str) {
+    let outcome = backup.outcome("get", &[&["key"], flags].concat());
+    assert!(
+        outcome.stdout.contains(value) && outcome.stderr.contains(warning),
+        "{outcome:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_that_alone_answers_at_new_endpoints_gets_an_unconfirmed_series() {
+    let (own, copy) = cluster_and_copy().await;
+    let mut backup = Backup::of(&own);
+    backup.start().await.terminate().await;
+    own.member(0).terminate().await;
+    copy.start_all().await;
+    backup.endpoints = format!("{},{}", own.member(0).address(), copy.member(0).endpoint());
+    let running = backup.start().await;
+    backup
+        .saved(put(&copy.client(0), "key", "copy").await)
+        .await;
+    assert_reads(&backup, &[], "copy", "series 2 may be of a copy");
+    own.start_all().await;
+    running.logs("lead to two clusters").await;
+    running.terminate().await;
+    assert_restore_needs_a_series(&backup);
+    assert_reads(&backup, &["--series=1"], "own", "");
+
+    backup.endpoints = own.endpoints().join(",");
+    backup.start().await.terminate().await;
+    assert_reads(&backup, &[], "own", "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reader_is_told_that_the_backup_has_an_earlier_cluster() {
+    let ((own, _), (other, client)) = (one_member().await, one_member().await);
+    put(&client, "key", "other").await;
+    let mut backup = Backup::of(&own);
+    backup.start().await.terminate().await;
+    backup.endpoints = other.endpoints().join(",");
+    backup.start().await.terminate().await;
+    assert_reads(&backup, &[], "other", "does not continue series 1");
+}
+
+/// The copy has the same IDs and the same data when the run first sees it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_does_not_enter_the_backup_even_during_an_outage() {
+    let (own, copy) = cluster_and_copy().await;
     let backup = backup_of_both(&copy, &own);
     let running = backup.start().await;
     copy.start_all().await;
@@ -73,8 +132,9 @@ async fn a_copy_does_not_enter_the_backup_even_during_an_outage() {
         .saved(put(&own.client(0), "later", "own").await)
         .await;
     running.terminate().await;
+    assert_restore_needs_a_series(&backup);
     let restored = Cluster::builder().build();
-    restore_member(&backup, &restored, 0, &[]);
+    restore_member(&backup, &restored, 0, &["--series=1"]);
     restored.start_all().await;
     for key in ["key", "later"] {
         assert_eq!(get(&restored.client(0), key).await.as_deref(), Some("own"));
@@ -87,16 +147,9 @@ async fn a_member_that_was_down_at_the_start_is_used_after_its_comparison() {
     cluster.member(1).terminate().await;
     let mut backup = Backup::of(&cluster);
     backup.endpoints = cluster.endpoints()[..2].join(",");
-    let _running = backup.start().await;
+    let running = backup.start().await;
     cluster.member(1).start();
-    wait_until("the state names the member", async || {
-        let files = std::fs::read_dir(backup.folder())
-            .expect("a folder")
-            .flatten();
-        let mut states = files.flat_map(|it| std::fs::read_to_string(it.path()));
-        states.any(|it| it.contains(cluster.member(1).endpoint()))
-    })
-    .await;
+    running.logs("the series is confirmed").await;
     cluster.member(0).terminate().await;
     backup
         .saved(put(&cluster.client(1), "key", "own").await)
@@ -104,20 +157,62 @@ async fn a_member_that_was_down_at_the_start_is_used_after_its_comparison() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forced_member_does_not_replace_the_chosen_one_during_an_outage() {
-    let cluster = Cluster::builder().members(3).start().await;
-    let backup = Backup::of(&cluster);
-    let running = backup.start().await;
-    // The run can read only at the first two members then.
-    cluster.member(2).terminate().await;
-    backup
-        .saved(put(&cluster.client(0), "key", "own").await)
+async fn a_forced_member_gets_an_unconfirmed_series() {
+    for (members, forced) in [(3, 0), (2, 1)] {
+        let cluster = Cluster::builder().members(members).start().await;
+        let backup = Backup::of(&cluster);
+        let running = backup.start().await;
+        backup
+            .saved(put(&cluster.client(forced), "key", "own").await)
+            .await;
+        cluster.members().iter().for_each(|it| it.kill9());
+        let member = cluster.member(forced);
+        member.start_once_with(&["--force-new-cluster".to_owned()]);
+        member.ready(WAIT_TIMEOUT).await;
+        backup
+            .saved(put(&cluster.client(forced), "key", "forced").await)
+            .await;
+        wait_until("the second series has its snapshot", async || {
+            backup.files("full-").len() == 2
+        })
         .await;
-    (0..2).for_each(|it| cluster.member(it).kill9());
-    cluster
-        .member(2)
-        .start_once_with(&["--force-new-cluster".to_owned()]);
-    running.logs("may lead to another cluster").await;
-    running.terminate().await;
-    let _next = backup.start_until("may lead to another cluster").await;
+        assert_reads(&backup, &[], "forced", "series 2 may be of a copy");
+        assert_reads(&backup, &["--series=1"], "own", "");
+        running.terminate().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_member_at_the_only_endpoint_does_not_continue_the_series() {
+    let cluster = Cluster::builder().members(2).start().await;
+    let (member, mut backup) = (cluster.member(0), Backup::of(&cluster));
+    backup.endpoints = member.endpoint().to_owned();
+    put(&cluster.client(0), "key", "own").await;
+    backup.start().await.terminate().await;
+    cluster.members().iter().for_each(|it| it.kill9());
+    member.start_once_with(&["--force-new-cluster".to_owned()]);
+    member.ready(WAIT_TIMEOUT).await;
+    put(&cluster.client(0), "key", "forced").await;
+    backup.start().await.terminate().await;
+    assert_reads(&backup, &[], "forced", "has dropped 1 of its 2 members");
+    assert_reads(&backup, &["--series=1"], "own", "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_endpoint_of_the_other_cluster_does_not_continue_the_series() {
+    let (own, copy) = cluster_and_copy().await;
+    let mut backup = Backup::of(&own);
+    backup.start().await.terminate().await;
+    copy.start_all().await;
+    backup.endpoints = [own.endpoints(), copy.endpoints()].concat().join(",");
+    backup
+        .start_until("lead to two clusters")
+        .await
+        .terminate()
+        .await;
+    put(&copy.client(0), "key", "copy").await;
+    backup.endpoints = copy.endpoints().join(",");
+    backup.start().await.terminate().await;
+    assert_reads(&backup, &[], "copy", "has led to one of two clusters");
+    assert_reads(&backup, &["--series=1"], "own", "");
 }

@@ -1,0 +1,42 @@
+//! Tells a reader that a series may be of another cluster than the one that the reader means.
+
+use crate::catalog::Catalog;
+use crate::error::Error;
+
+/// Returns a warning about a series that the user has not named.
+///
+/// # Errors
+/// The series is unconfirmed, and a run has seen a second cluster.
+pub fn about(catalog: &Catalog, name: &str) -> Result<Option<String>, Error> {
+    let Some(at) = catalog.series.iter().position(|it| it.name == name) else {
+        return Ok(None);
+    };
+    let (earlier, series, later) = (
+        &catalog.series[..at],
+        &catalog.series[at],
+        &catalog.series[at + 1..],
+    );
+    let number = series.number();
+    if series.is_unconfirmed {
+        let doubt = format!(
+            "series {number} may be of a copy or another cluster, because at most half of the endpoints have led to its cluster"
+        );
+        let conflict = (catalog.state.as_ref()).and_then(|it| it.two_clusters_warning());
+        let confirmed = later.iter().find(|it| !it.is_unconfirmed);
+        let evidence = confirmed.map(|it| format!("series {} does not continue it", it.number()));
+        return match evidence.or(conflict) {
+            Some(evidence) => Err(Error::NotCovered(format!(
+                "{doubt}; {evidence}: choose a series from `etcdutl backup list`, and add --series"
+            ))),
+            None => Ok(Some(doubt)),
+        };
+    }
+    // One name can lead to two clusters. The run cannot tell that from a restore, or from a compaction.
+    Ok(earlier.iter().rfind(|it| !it.fulls.is_empty()).map(|before| {
+        format!(
+            "this state is from series {number}, which does not continue series {} ({}); --series chooses between them",
+            before.number(),
+            series.reason
+        )
+    }))
+}
