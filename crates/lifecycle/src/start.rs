@@ -196,18 +196,8 @@ pub fn further_urls(own_urls: &[String], answers: &Answers) -> Vec<String> {
         .collect()
 }
 
-/// Whether a member without `--auto-rejoin` needs no other answer than this one. A member with a stalled disk lacks the latest additions.
-pub fn settles(flags: &Flags, answer: &Answer) -> bool {
-    answer.running().is_some_and(|it| {
-        let holder = Entries::at(&it.cluster, flags.own_urls()).holder;
-        flags.is_new
-            || holder.is_some_and(|it| !it.is_started())
-                && it.cluster.members.len() == flags.listed.members.len()
-    })
-}
-
 /// Decides the next step. With `--auto-rejoin`, `answers` must have an entry for each other listed URL and for each of
-/// [`further_urls`]. Without it, the directory must be empty, and one answer [can be enough](settles).
+/// [`further_urls`]. Without it, the directory must be empty, and one answer is enough, as in etcd.
 pub fn decide(flags: &Flags, directory: Directory, answers: &Answers) -> Step {
     let first = || sources(answers).next().map(|(_, it)| it.cluster.clone());
     let restored = sources(answers)

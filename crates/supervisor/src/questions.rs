@@ -87,7 +87,7 @@ pub(crate) fn is_from_older_start(reply: &HttpReply) -> bool {
 pub(crate) async fn ask_until(
     config: &Config,
     urls: &[String],
-    is_enough: impl Fn(&Answer) -> bool,
+    is_enough: fn(&Answer) -> bool,
 ) -> Answers {
     let client = &client(config, MEMBER_REQUEST_TIMEOUT);
     let mut asked = FuturesUnordered::new();

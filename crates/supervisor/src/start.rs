@@ -11,7 +11,7 @@ use ferrite_datadir::fault_marker::Marker;
 use ferrite_datadir::files::FORCED_FILE;
 use ferrite_datadir::history_file::{HistoryFile, read_identity, wait_for_volumes};
 use ferrite_datadir::orders_file;
-use ferrite_lifecycle::answer::{Answers, Request};
+use ferrite_lifecycle::answer::{Answer, Answers, Request};
 use ferrite_lifecycle::directory::{Force, Identity, Remedy, remedy};
 use ferrite_lifecycle::flags::Flags;
 use ferrite_lifecycle::join::search::{Found, Search};
@@ -38,8 +38,8 @@ use crate::supervisor::{Supervisor, flags_of};
 pub trait Members {
     /// Returns an answer for each URL.
     fn ask(&self, urls: &[String]) -> Answers;
-    /// Asks the other listed members, until an answer [settles the start](start::settles).
-    fn ask_any(&self, flags: &Flags) -> Answers;
+    /// The same, but it may return once one running member has answered.
+    fn ask_any(&self, urls: &[String]) -> Answers;
     /// Runs a search that begins at the addresses of `--join`.
     fn search(&self, search: Search) -> Found;
     /// Returns a random number.
@@ -282,7 +282,9 @@ impl Start<'_> {
             .tell(|it| it.found_no_log(is_empty, promise));
         let found = match flags.other_urls() {
             _ if joins => self.search(None),
-            _ if !flags.auto_rejoin => self.members.ask_any(&flags).into(),
+            listed if !flags.auto_rejoin && flags.is_new => self.members.ask_any(&listed).into(),
+            // The quickest member may have a stalled disk, and so an outdated list.
+            listed if !flags.auto_rejoin => report_silent(self.members.ask(&listed)).into(),
             listed if listed.is_empty() => {
                 survey(self.members, flags.own_urls(), &self.members.callers()).into()
             }
@@ -581,4 +583,21 @@ pub fn after_removal(
         lost_log::mark_replaced(&Marker::of_running(disk, &config.directory(), own))?;
     }
     Ok(removal)
+}
+
+/// Logs each member that has not told its list of members.
+fn report_silent(answers: Answers) -> Answers {
+    for (url, answer) in &answers {
+        let error = match answer {
+            Answer::Silent(error) => error,
+            _ if answer.running().is_some() => continue,
+            _ => "the member does not know the members of its cluster yet",
+        };
+        tracing::warn!(
+            address = format!("{url}/members"),
+            error,
+            "failed to get cluster response"
+        );
+    }
+    answers
 }

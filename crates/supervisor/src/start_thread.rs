@@ -4,10 +4,9 @@ use std::fs::File;
 use std::time::Duration;
 
 use ferrite_datadir::disk::Disk;
-use ferrite_lifecycle::answer::{Answer, Answers, Request};
-use ferrite_lifecycle::flags::Flags;
+use ferrite_lifecycle::answer::{Answers, Request};
 use ferrite_lifecycle::join::search::{Found, Search};
-use ferrite_lifecycle::start::{LISTEN_TIME, Removal, settles};
+use ferrite_lifecycle::start::{LISTEN_TIME, Removal};
 use ferrite_lifecycle::succession::real_urls;
 use ferrite_lifecycle::{Backoff, Reason, State, Topic, Wait, repair};
 use ferrite_membership::{Cluster, ClusterId};
@@ -166,25 +165,11 @@ impl Members for PeerPorts<'_> {
         self.wait_for(async move { questions::ask(&config, &urls).await })
     }
 
-    fn ask_any(&self, flags: &Flags) -> Answers {
-        let (config, flags) = (self.config.clone(), flags.clone());
-        let answers = self.wait_for(async move {
-            questions::ask_until(&config, &flags.other_urls(), |it| settles(&flags, it)).await
-        });
-        // While a new cluster bootstraps, silent members are normal.
-        for (url, answer) in answers.iter().filter(|_| !self.config.new_cluster) {
-            let error = match answer {
-                Answer::Silent(error) => error,
-                _ if answer.running().is_some() => continue,
-                _ => "the member does not know the members of its cluster yet",
-            };
-            tracing::warn!(
-                address = format!("{url}/members"),
-                error,
-                "failed to get cluster response"
-            );
-        }
-        answers
+    fn ask_any(&self, urls: &[String]) -> Answers {
+        let (config, urls) = (self.config.clone(), urls.to_vec());
+        self.wait_for(async move {
+            questions::ask_until(&config, &urls, |it| it.running().is_some()).await
+        })
     }
 
     fn search(&self, questions: Search) -> Found {

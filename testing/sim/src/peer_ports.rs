@@ -6,12 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_lifecycle::answer::{Answer, Answers, Request};
-use ferrite_lifecycle::flags::Flags;
 use ferrite_lifecycle::history::{Introduction, Verdict};
 use ferrite_lifecycle::join::search::{Found, Search};
 use ferrite_lifecycle::observation::Observation;
 use ferrite_lifecycle::rejoin::{Link, Refusal};
-use ferrite_lifecycle::start::settles;
 use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::{Cluster, ClusterId};
 use ferrite_node::handle::sender_check::Gatekeeper as _;
@@ -214,11 +212,11 @@ impl Members for PeerPorts<'_> {
         self.ask_from(self.from, urls)
     }
 
-    fn ask_any(&self, flags: &Flags) -> Answers {
-        let mut is_settled = false;
-        let answers = self.ask(&flags.other_urls()).into_iter();
-        answers
-            .take_while(|(_, it)| !std::mem::replace(&mut is_settled, settles(flags, it)))
+    fn ask_any(&self, urls: &[String]) -> Answers {
+        self.ask(urls)
+            .into_iter()
+            .filter(|(_, it)| it.running().is_some())
+            .take(1)
             .collect()
     }
 

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use ferrite_testkit::calls::client_with_timeout;
 use ferrite_testkit::{
-    Builder, Cluster, Ports, WAIT_TIMEOUT, calls, pb, put_until_accepted, requests, wait_until,
+    Builder, Cluster, Member, Ports, WAIT_TIMEOUT, calls, pb, put_until_accepted, requests,
+    wait_until,
 };
 
 use crate::durability::failpoints;
@@ -17,6 +18,23 @@ pub fn with_failpoints(members: usize) -> Builder {
 
 async fn id_of(cluster: &Cluster, index: usize) -> u64 {
     cluster.link(index, index).await.from_id
+}
+
+/// Kills a member, deletes its data, and lets the member `by` remove it and add its URL again.
+pub async fn replace_by_empty(cluster: &Cluster, member: &Member, by: usize) {
+    let (client, old_id) = (cluster.client(by), id_of(cluster, member.index()).await);
+    member.kill9();
+    std::fs::remove_dir_all(member.data_dir()).expect("a data directory");
+    calls::remove_member(&client, old_id).await;
+    let peer_urls = vec![member.peer_url().to_owned()];
+    calls::add_member(
+        &client,
+        pb::MemberAddRequest {
+            peer_urls,
+            is_learner: false,
+        },
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -246,30 +264,18 @@ async fn a_new_member_does_not_take_the_list_of_a_stalled_one() {
         .await;
     let leader = cluster.leader().await;
     let [stalled, sound, new] = [1, 2, 3].map(|it| cluster.member((leader + it) % 4));
-    let (client, old_id) = (cluster.client(leader), id_of(&cluster, new.index()).await);
-    new.kill9();
-    std::fs::remove_dir_all(new.data_dir()).expect("a data directory");
     failpoints::set(
         &failpoints::address(stalled).await,
         "beforeApplyOneConfChange",
         r#"sleep("10m")"#,
     );
-    calls::remove_member(&client, old_id).await;
-    let peer_urls = vec![new.peer_url().to_owned()];
-    calls::add_member(
-        &client,
-        pb::MemberAddRequest {
-            peer_urls,
-            is_learner: false,
-        },
-    )
-    .await;
+    replace_by_empty(&cluster, new, leader).await;
 
     let others = [cluster.member(leader), sound];
     others.iter().for_each(|it| it.pause());
     new.start_once_with(&["--initial-cluster-state=existing".to_owned()]);
-    // The stalled member answers first.
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    // The stalled member answers first. The others answer within the new member's limit of two seconds.
+    tokio::time::sleep(Duration::from_millis(500)).await;
     others.iter().for_each(|it| it.resume());
     new.ready(WAIT_TIMEOUT).await;
     put_until_accepted(&cluster.client(new.index()), "joined").await;
