@@ -1,6 +1,7 @@
 //! Handles what the transport receives from other members, and opens the database for one that needs it.
 
 use std::sync::Arc;
+use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
 use ferrite_datadir::disk::Disk;
@@ -145,13 +146,18 @@ impl Handler for PeerHandler {
         self.links
             .apply
             .push(crate::stage::apply::Input::Flush(reply));
-        if takes_index {
-            // The commit may hang, and the quorum may need the receiver. The log has what the file lacks.
-            let _late = flushed.recv_timeout(self.config.request_timeout());
-        } else {
-            flushed.recv().map_err(|_| "this member is stopping")?;
+        loop {
+            match flushed.recv_timeout(self.config.request_timeout()) {
+                Err(RecvTimeoutError::Disconnected) => return Err("this member is stopping".into()),
+                // The commit may hang, and the quorum may need the receiver. If the last committed file does not suit it, another leader must serve it.
+                Err(RecvTimeoutError::Timeout)
+                    if !(takes_index && lists_receiver(&self.links, msg)) =>
+                {
+                    self.links.raft.push(Input::HandOver)
+                }
+                _ => return open(&self.links, msg, takes_index),
+            }
         }
-        open(&self.links, msg, takes_index)
     }
 
     fn saved_database(&self, took: Duration, synced: Duration) {
@@ -167,6 +173,14 @@ impl Handler for PeerHandler {
             msg,
         ))
     }
+}
+
+/// Whether the last committed database has the receiver of a `MsgSnap` as a member.
+fn lists_receiver(links: &Links, msg: &Message) -> bool {
+    let engine = links.engine.lock().clone();
+    let prepared = prepare(&engine, links.published.cluster().id, msg).ok();
+    let members = prepared.and_then(|(it, _)| it.snapshot?.metadata?.conf_state);
+    members.is_some_and(|it| it.voters.contains(&msg.to) || it.learners.contains(&msg.to))
 }
 
 /// Opens the database for the receiver of a `MsgSnap`.

@@ -8,6 +8,7 @@ use ferrite_testkit::{Builder, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventua
 use prost::Message as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use super::lagging_stages::replace_by_empty;
 use crate::durability::failpoints;
 use crate::maintenance::slow_disks::save_snapshot;
 use crate::support::wire::{address, connect};
@@ -93,6 +94,29 @@ async fn a_leader_whose_commit_hangs_sends_the_last_committed_database() {
         get(&cluster.client(late.index()), "last").await.as_deref(),
         Some("v")
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_leader_whose_commit_hangs_hands_over_for_a_new_member() {
+    let _turn = beside_others().await;
+    let builder = short_log()
+        .members(4)
+        .election_ms(2_000)
+        .variable("GOFAIL_HTTP", "127.0.0.1:0");
+    let cluster = builder
+        .extra_args(&["--strict-reconfig-check=false"])
+        .start()
+        .await;
+    let leader = cluster.leader().await;
+    leave_behind(&cluster, leader).await;
+    let failpoints = failpoints::address(cluster.member(leader)).await;
+    failpoints::set(&failpoints, "beforeCommit", r#"sleep("10m")"#);
+    let new = cluster.member((leader + 1) % 4);
+    replace_by_empty(&cluster, new, (leader + 2) % 4).await;
+    new.start_once_with(&["--initial-cluster-state=existing".to_owned()]);
+    new.ready(WAIT_TIMEOUT * 2).await;
+    assert!(get(&cluster.client(new.index()), "k0").await.is_some());
 }
 
 /// The database of a leader, with the message that it would send.
