@@ -361,6 +361,11 @@ async fn unsupported_stream_options_are_refused() {
     let keys: Vec<_> = got.kvs.iter().map(|kv| kv.key.clone()).collect();
     assert_eq!(keys.first().unwrap(), "k/8");
     assert_eq!(keys.last().unwrap(), "k/0");
+    let limited = RangeRequest {
+        limit: 5,
+        ..by_value.clone()
+    };
+    assert_eq!(merged(pieces(&client, limited).await.unwrap()).count, 9);
     put_all(
         &client,
         (9..30).map(|n| requests::put(format!("k/{n}"), "0")),

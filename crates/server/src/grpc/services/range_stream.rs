@@ -162,12 +162,15 @@ impl RangeChunks {
                 piece.header = Some(self.member.header(revision));
                 piece.count = self.returned;
                 if let Some(next) = next {
-                    let revision = self.request.revision;
-                    let beyond = kv::count(store, &next, &self.request.range_end, revision)?;
-                    piece.count += beyond;
-                    // `piece.more` from the store is not reliable: a message can end at the size limit, and in
-                    // another sort order the last key does not show which keys follow.
-                    piece.more = beyond > 0 || self.request.sort_target != 0;
+                    let count_from =
+                        |key| kv::count(store, key, &self.request.range_end, self.request.revision);
+                    // In another sort order, the last key does not show which keys follow. This is the only message then.
+                    piece.count = match self.request.sort_target {
+                        0 => self.returned + count_from(&next)?,
+                        _ => count_from(&self.request.key)?,
+                    };
+                    // `more` from the store is not reliable, because a message can end at the size limit.
+                    piece.more = piece.count > self.returned;
                 }
             }
         }
