@@ -6,7 +6,7 @@ use crate::error::Error;
 /// Returns a warning about a series that the user has not named.
 ///
 /// # Errors
-/// The series is unconfirmed, and a run has seen a second cluster.
+/// The series is unconfirmed or follows another one, and a run has seen a second cluster.
 pub fn about(catalog: &Catalog, name: &str) -> Result<Option<String>, Error> {
     let Some(at) = catalog.series.iter().position(|it| it.name == name) else {
         return Ok(None);
@@ -17,26 +17,26 @@ pub fn about(catalog: &Catalog, name: &str) -> Result<Option<String>, Error> {
         &catalog.series[at + 1..],
     );
     let number = series.number();
-    if series.is_unconfirmed {
-        let doubt = format!(
+    let doubt = match earlier.iter().rfind(|it| !it.fulls.is_empty()) {
+        _ if series.is_unconfirmed => format!(
             "series {number} may be of a copy or another cluster, because at most half of the endpoints have led to its cluster"
-        );
-        let conflict = (catalog.state.as_ref()).and_then(|it| it.two_clusters_warning());
-        let confirmed = later.iter().find(|it| !it.is_unconfirmed);
-        let evidence = confirmed.map(|it| format!("series {} does not continue it", it.number()));
-        return match evidence.or(conflict) {
-            Some(evidence) => Err(Error::NotCovered(format!(
-                "{doubt}; {evidence}: choose a series from `etcdutl backup list`, and add --series"
-            ))),
-            None => Ok(Some(doubt)),
-        };
-    }
-    // One name can lead to two clusters. The run cannot tell that from a restore, or from a compaction.
-    Ok(earlier.iter().rfind(|it| !it.fulls.is_empty()).map(|before| {
-        format!(
-            "this state is from series {number}, which does not continue series {} ({}); --series chooses between them",
+        ),
+        // One name can lead to two clusters. The run cannot tell that from a restore, or from a compaction.
+        Some(before) => format!(
+            "this state is from series {number}, which does not continue series {} ({})",
             before.number(),
             series.reason
-        )
-    }))
+        ),
+        None => return Ok(None),
+    };
+    let confirmed = later
+        .iter()
+        .find(|it| series.is_unconfirmed && !it.is_unconfirmed);
+    let evidence = confirmed.map(|it| format!("series {} does not continue it", it.number()));
+    match evidence.or_else(|| catalog.state.as_ref()?.two_clusters_warning()) {
+        Some(evidence) => Err(Error::NotCovered(format!(
+            "{doubt}; {evidence}: choose a series from `etcdutl backup list`, and add --series"
+        ))),
+        None => Ok(Some(doubt)),
+    }
 }

@@ -1,7 +1,8 @@
 //! Receives every change of the cluster, in order and without a gap.
 //!
 //! Each new stream begins with the last revision that was received. Its changes must be the same as before: after a
-//! restore, a cluster can have the same ID and other changes at the same revisions.
+//! restore, a cluster can have the same ID and other changes at the same revisions. A proxy opens a new stream without telling its client, so
+//! behind a proxy that comparison precedes each delivery.
 
 use std::collections::BTreeSet;
 use std::future::{Future, poll_fn};
@@ -116,6 +117,7 @@ pub fn start(context: &Context, from: Position) -> mpsc::Receiver<Received> {
     tokio::spawn(async move {
         let mut follower = Follower {
             at: from,
+            behind_proxy: None,
             pending: Vec::new(),
             repeated: Sums::default(),
             expected: None,
@@ -177,6 +179,8 @@ impl Ended {
 struct Follower {
     /// The last complete revision.
     at: Position,
+    /// If the stream is from a proxy: the last position that was delivered.
+    behind_proxy: Option<Position>,
     /// Changes of a revision that may be incomplete.
     pending: Vec<Event>,
     /// Checksums of the last revision's changes as this stream repeats them.
@@ -209,6 +213,7 @@ impl Follower {
             return Ended::Interrupted(reason);
         }
         self.at.raft_term = now.raft_term;
+        self.behind_proxy = context.source.is_proxy().then_some(self.at);
         // An idle cluster that was restored to this revision delivers nothing to compare.
         if now.revision == self.at.revision && self.at.sums.is_some_and(|sums| sums.puts != 0) {
             match is_another(client, self.at).await {
@@ -229,7 +234,7 @@ impl Follower {
                 Poll::Ready(response) => Ok(response),
                 Poll::Pending => {
                     // More changes may have arrived while leases were read. Their leases must not wait for a pause.
-                    let has_leases = !self.held.is_empty();
+                    let has_leases = self.held.iter().any(|it| !it.leases.is_empty());
                     if let Err(ended) = self.deliver(context).await {
                         return ended;
                     }
@@ -282,6 +287,7 @@ impl Follower {
             self.leases = Leases::default();
         }
         self.held_bytes = 0;
+        self.check_proxy(context.source.client()).await?;
         for mut batch in self.held.drain(..) {
             for used in &mut batch.leases {
                 used.ttl = ttls.get(&used.id).copied();
@@ -290,6 +296,23 @@ impl Follower {
             sent.map_err(|_| Ended::Unused)?;
         }
         Ok(())
+    }
+
+    /// Drops the held changes of a proxy unless its cluster still has the last delivered ones.
+    async fn check_proxy(&mut self, client: &Client) -> Result<(), Ended> {
+        let Some(delivered) = self.behind_proxy.filter(|_| !self.held.is_empty()) else {
+            return Ok(());
+        };
+        let ended = match is_another(client, delivered).await {
+            Ok(false) => {
+                self.behind_proxy = Some(self.at);
+                return Ok(());
+            }
+            Ok(true) => Ended::other_changes(delivered.revision),
+            Err(status) => Ended::Broken(Some(status)),
+        };
+        (self.at, self.held, self.leases) = (delivered, Vec::new(), Leases::default());
+        Err(ended)
     }
 
     async fn take(&mut self, context: &Context, response: pb::WatchResponse) -> Result<(), Ended> {
@@ -339,7 +362,7 @@ impl Follower {
             last: self.at,
             arrived,
         };
-        if self.held.is_empty() && batch.leases.is_empty() {
+        if self.behind_proxy.is_none() && self.held.is_empty() && batch.leases.is_empty() {
             let sent = self.sender.send(Received::Changes(batch)).await;
             return sent.map_err(|_| Ended::Unused);
         }

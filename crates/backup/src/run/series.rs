@@ -39,6 +39,8 @@ pub async fn start(
 ) -> Result<Start, Error> {
     let (client, now) = context.source.begin().await?;
     let (is_confirmed, replacement) = (context.source.is_confirmed(), context.source.replacement());
+    // A state of 0.3.0 names no endpoints, so more than half of the given ones stand for them.
+    let is_upgrade = state.endpoints.is_empty() && is_confirmed;
     let catalog = Catalog::read(&context.storage).await?;
     let reason = match (interrupted, catalog.latest().zip(catalog.series.last())) {
         (Some(reason), _) => Some(reason),
@@ -54,9 +56,9 @@ pub async fn start(
             now.cluster_id, series.cluster_id
         )),
         (None, Some(((series, _), _)))
-            if context.source.is_new() && (series.is_unconfirmed || !is_confirmed) =>
+            if context.source.is_new() && (series.is_unconfirmed || !is_upgrade) =>
         {
-            Some("too few endpoints show that the cluster is the one of the last series".to_owned())
+            Some("no endpoint is known to lead to the cluster of the last series".to_owned())
         }
         (None, Some(((series, point), _))) => {
             if state.series == series.name

@@ -136,6 +136,11 @@ impl Source {
         self.known.lock().replacement.clone()
     }
 
+    /// Whether the chosen endpoint is a proxy, which lists no members.
+    pub fn is_proxy(&self) -> bool {
+        (self.known.lock().last.as_ref()).is_some_and(|it| it.members.is_empty())
+    }
+
     /// Records that the cluster has its series.
     pub fn note_series(&self) {
         let mut known = self.known.lock();

@@ -1,7 +1,9 @@
 //! The endpoints of a run lead to two clusters.
 
 use ferrite_testkit::calls::{get, put};
-use ferrite_testkit::{Cluster, WAIT_TIMEOUT, run, wait_until};
+use ferrite_testkit::{
+    Cluster, Ports, TestProcess, WAIT_TIMEOUT, ferrite_program, run, wait_until,
+};
 
 use crate::restore_support::restore_member;
 use crate::tool::{Backup, one_member};
@@ -215,4 +217,55 @@ async fn an_endpoint_of_the_other_cluster_does_not_continue_the_series() {
     backup.start().await.terminate().await;
     assert_reads(&backup, &[], "copy", "has led to one of two clusters");
     assert_reads(&backup, &["--series=1"], "own", "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_at_a_new_address_does_not_continue_the_series() {
+    let (own, copy) = cluster_and_copy().await;
+    let mut backup = Backup::of(&own);
+    backup.start().await.terminate().await;
+    copy.start_all().await;
+    put(&copy.client(0), "key", "copy").await;
+    backup.endpoints = copy.endpoints().join(",");
+    backup.start().await.terminate().await;
+    assert_reads(&backup, &[], "copy", "no endpoint is known");
+    assert_reads(&backup, &["--series=1"], "own", "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_behind_a_proxy_begins_a_new_series() {
+    let (own, copy) = cluster_and_copy().await;
+    let (member, mut ports, mut backup) = (own.member(0), Ports::default(), Backup::of(&own));
+    backup.endpoints = format!("127.0.0.1:{}", ports.take());
+    let arguments = [
+        "grpc-proxy",
+        "start",
+        "--endpoints",
+        member.endpoint(),
+        "--listen-addr",
+        &backup.endpoints,
+    ];
+    let log = own.scratch().join("proxy.log");
+    let _proxy = TestProcess::start(
+        &ferrite_program("etcd"),
+        &arguments,
+        &[],
+        &log,
+        "started gRPC proxy",
+    )
+    .await;
+    let _running = backup.start().await;
+    backup.saved(put(&own.client(0), "key", "lost").await).await;
+
+    // The copy has more revisions and no lower term, so only its changes tell it apart.
+    copy.start_all().await;
+    put(&copy.client(0), "key", "restored").await;
+    let revision = put(&copy.client(0), "later", "restored").await;
+    copy.member(0).terminate().await;
+    member.kill9();
+    std::fs::remove_dir_all(member.data_dir()).expect("a data directory");
+    std::fs::rename(copy.member(0).data_dir(), member.data_dir()).expect("the copy");
+    own.start_all().await;
+    backup.saved(revision).await;
+    assert_reads(&backup, &[], "restored", "the cluster was restored");
 }
