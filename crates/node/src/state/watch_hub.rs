@@ -19,6 +19,7 @@ use ferrite_watch::{
 use crate::channel::device_reads;
 use crate::channel::mailbox::{ReplyBatch, Signal};
 use crate::channel::sync::{Arc, Mutex};
+use crate::pacing::constants::WATCH_READS_AT_ONCE;
 
 /// Most events in one batch of history. A revision is never split, so a batch can be larger.
 const SLICE_EVENTS_MAX: usize = 1000;
@@ -461,18 +462,21 @@ impl WatchStream {
                 keys.extend(wanted.take(SLICE_EVENTS_MAX - keys.len()));
             }
         }
-        let store = Arc::clone(&self.hub.0.store);
         // A slow device loads fewer values, so that only one that hangs ends the stream.
         let ends = Instant::now() + DEVICE_TIMEOUT / 2;
-        let load = move || {
-            store.load_values(
-                keys.iter().take_while(|_| Instant::now() < ends),
-                LOADED_BYTES_MAX,
-            )
-        };
-        device_reads::read_within(DEVICE_TIMEOUT, load, || ())
-            .await
-            .ok_or(WatchError::DiskStalled)
+        let reads = (0..WATCH_READS_AT_ONCE.min(keys.len())).map(|first| {
+            let store = Arc::clone(&self.hub.0.store);
+            let keys = Vec::from_iter(keys[first..].iter().step_by(WATCH_READS_AT_ONCE).cloned());
+            let load = move || {
+                store.load_values(
+                    keys.iter().take_while(|_| Instant::now() < ends),
+                    LOADED_BYTES_MAX / WATCH_READS_AT_ONCE,
+                )
+            };
+            device_reads::read_within(DEVICE_TIMEOUT, load, || ())
+        });
+        let loaded = futures_util::future::join_all(reads).await;
+        Option::from_iter(loaded).ok_or(WatchError::DiskStalled)
     }
 
     /// The previous value of an event; `None` if the key did not exist or the revision is compacted.
