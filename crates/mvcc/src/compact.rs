@@ -71,11 +71,13 @@ impl Store {
             previous
         };
         let is_skipped = injected_bug!("hash-needs-idle-store") && !writer.compactions.is_empty();
-        let hash = (self.options.compaction_hash && !is_skipped).then_some(PendingHash {
-            previous,
+        // A request for the hash at revision 0 means the current revision.
+        let hash =
+            (self.options.compaction_hash && revision > 0 && !is_skipped).then_some(PendingHash {
+                previous,
 
-            progress: HashProgress::NotStarted,
-        });
+                progress: HashProgress::NotStarted,
+            });
         self.mark(schema::SCHEDULED_COMPACT, revision);
         if writer.compactions.len() > KEPT_HASHES {
             // The first one is in progress. The hash of the second would not be kept, and the third deletes all that it would.

@@ -283,7 +283,7 @@ impl Pair {
     /// Repeat the call until both servers have deleted them.
     async fn hash(&mut self, step: &Step) -> (Answer, Answer) {
         let mut step = step.clone();
-        // After a compaction at revision 0, a request for revision 0 returns the stored hash (MN-10), which does
+        // After a compaction at revision 0, etcd answers a request for revision 0 with the stored hash (MN-10), which does
         // not depend on the current data.
         if let Call::HashKv(request) = &mut step.call
             && request.revision == 0

@@ -295,18 +295,6 @@ fn the_hash_of_large_values_is_that_of_their_bytes() {
     assert_eq!(found.hash, crc32c::crc32c(&hashed));
 }
 
-/// The first compaction may be at revision 0. HashKV(0) then returns the hash of an empty store.
-#[test]
-fn a_compaction_at_revision_zero_keeps_the_empty_hash() {
-    let mut m = Member::new();
-    m.put("a", "1");
-    m.store.compact(0).unwrap();
-    m.finish_compactions();
-    let hash = m.store.hash_kv(0).unwrap();
-    assert_eq!((hash.compact_revision, hash.hash_revision), (-1, 0));
-    assert_eq!(hash.hash, 1_084_519_789, "the hash of an empty store");
-}
-
 /// A raft snapshot replaces everything in one step.
 #[test]
 fn an_installed_snapshot_replaces_the_store() {
@@ -433,4 +421,13 @@ fn history_batches_end_between_revisions() {
     assert_eq!(rest.events[9].kind, EventKind::Delete);
     assert_eq!(rest.events[9].kv.mod_revision, 7);
     assert_eq!(m.store.history(8, 10, usize::MAX).unwrap().next, 8);
+}
+
+#[test]
+fn the_current_hash_covers_the_data_after_a_compaction_at_revision_zero() {
+    let mut member = Member::new();
+    member.store.compact(0).expect("the first compaction");
+    member.finish_compactions();
+    let revision = member.put("key", "v");
+    assert_eq!(member.store.hash_kv(0), member.store.hash_kv(revision));
 }

@@ -1,7 +1,6 @@
 //! Handles what the transport receives from other members, and opens the database for one that needs it.
 
 use std::sync::Arc;
-use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
 use ferrite_datadir::disk::Disk;
@@ -146,18 +145,8 @@ impl Handler for PeerHandler {
         self.links
             .apply
             .push(crate::stage::apply::Input::Flush(reply));
-        loop {
-            match flushed.recv_timeout(self.config.request_timeout()) {
-                Err(RecvTimeoutError::Disconnected) => return Err("this member is stopping".into()),
-                // The commit may hang, and the quorum may need the receiver. If the last committed file does not suit it, another leader must serve it.
-                Err(RecvTimeoutError::Timeout)
-                    if !(takes_index && lists_receiver(&self.links, msg)) =>
-                {
-                    self.links.raft.push(Input::HandOver)
-                }
-                _ => return open(&self.links, msg, takes_index),
-            }
-        }
+        flushed.recv().map_err(|_| "this member is stopping")?;
+        open(&self.links, msg, takes_index)
     }
 
     fn saved_database(&self, took: Duration, synced: Duration) {
@@ -173,14 +162,6 @@ impl Handler for PeerHandler {
             msg,
         ))
     }
-}
-
-/// Whether the last committed database has the receiver of a `MsgSnap` as a member.
-fn lists_receiver(links: &Links, msg: &Message) -> bool {
-    let engine = links.engine.lock().clone();
-    let prepared = prepare(&engine, links.published.cluster().id, msg).ok();
-    let members = prepared.and_then(|(it, _)| it.snapshot?.metadata?.conf_state);
-    members.is_some_and(|it| it.voters.contains(&msg.to) || it.learners.contains(&msg.to))
 }
 
 /// Opens the database for the receiver of a `MsgSnap`.
