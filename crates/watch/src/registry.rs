@@ -22,8 +22,10 @@ use crate::slab::Slab;
 
 /// Most watchers that read one batch of history together.
 const CATCH_UP_WATCHERS: usize = 512;
-/// Most queued deliveries taken at once.
-const TAKE_MAX: usize = 64;
+/// Most queued deliveries taken at once. Their previous values may take one wait for the device, so a stream that took few would fall behind.
+const TAKE_MAX: usize = 512;
+/// The room that an empty queue keeps, in deliveries.
+const IDLE_CAPACITY: usize = 64;
 /// Most responses queued for a stream with many watchers.
 const SHORT_QUEUE: usize = 4096;
 
@@ -852,7 +854,7 @@ impl Registry {
             deliveries.push(queued.delivery);
         }
         if stream.queue.is_empty() {
-            stream.queue.shrink_to(TAKE_MAX);
+            stream.queue.shrink_to(IDLE_CAPACITY);
         }
         Work::Deliver(deliveries)
     }
