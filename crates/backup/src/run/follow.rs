@@ -99,14 +99,29 @@ pub enum Received {
     Interrupted(String),
 }
 
-/// Whether the cluster is proved to be another one than that of a position.
-async fn is_another(client: &Client, at: Position) -> Result<bool, Status> {
-    if at.replacement(current(client).await?).is_some() {
-        return Ok(true);
+/// Checks that the cluster still has the changes of a position.
+async fn check_position(client: &Client, at: Position) -> Result<(), Ended> {
+    let broken = |status| Ended::Broken(Some(status));
+    if let Some(reason) = at.replacement(current(client).await.map_err(broken)?) {
+        return Err(Ended::Interrupted(reason));
     }
-    match at.sums.zip(sums_of(client, at.revision).await?) {
-        Some((expected, found)) => Ok(!are_same(client, at.revision, found, expected).await?),
-        None => Ok(false),
+    let (Some(expected), revision) = (at.sums, at.revision) else {
+        return Ok(());
+    };
+    let found = sums_of(client, revision)
+        .await
+        .map_err(broken)?
+        .ok_or_else(|| {
+            Ended::Interrupted(format!(
+                "the cluster had compacted revision {revision} before it was compared"
+            ))
+        })?;
+    match are_same(client, revision, found, expected)
+        .await
+        .map_err(broken)?
+    {
+        true => Ok(()),
+        false => Err(Ended::other_changes(revision)),
     }
 }
 
@@ -215,12 +230,11 @@ impl Follower {
         self.at.raft_term = now.raft_term;
         self.behind_proxy = context.source.is_proxy().then_some(self.at);
         // An idle cluster that was restored to this revision delivers nothing to compare.
-        if now.revision == self.at.revision && self.at.sums.is_some_and(|sums| sums.puts != 0) {
-            match is_another(client, self.at).await {
-                Ok(false) => {}
-                Ok(true) => return Ended::other_changes(now.revision),
-                Err(status) => return Ended::Broken(Some(status)),
-            }
+        if now.revision == self.at.revision
+            && self.at.sums.is_some_and(|sums| sums.puts != 0)
+            && let Err(ended) = check_position(client, self.at).await
+        {
+            return ended;
         }
         // If the next revision was compacted, this start is refused. Its deletions may be gone.
         let (_open, mut responses) = match watch_from(client, self.at.revision).await {
@@ -303,16 +317,12 @@ impl Follower {
         let Some(delivered) = self.behind_proxy.filter(|_| !self.held.is_empty()) else {
             return Ok(());
         };
-        let ended = match is_another(client, delivered).await {
-            Ok(false) => {
-                self.behind_proxy = Some(self.at);
-                return Ok(());
-            }
-            Ok(true) => Ended::other_changes(delivered.revision),
-            Err(status) => Ended::Broken(Some(status)),
-        };
-        (self.at, self.held, self.leases) = (delivered, Vec::new(), Leases::default());
-        Err(ended)
+        let checked = check_position(client, delivered).await;
+        if checked.is_err() {
+            (self.at, self.held, self.leases) = (delivered, Vec::new(), Leases::default());
+        }
+        self.behind_proxy = Some(self.at);
+        checked
     }
 
     async fn take(&mut self, context: &Context, response: pb::WatchResponse) -> Result<(), Ended> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ferrite_client::{Client, Code, Status, pb};
+use ferrite_client::{Client, Code, ServerError, Status, pb};
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -54,8 +54,10 @@ async fn is_compacted_at(client: &Client, revision: i64) -> Result<bool, Status>
     };
     match client.kv().range(request).await {
         Ok(_) => Ok(false),
-        // The revision before cannot be in the future, so that this code means a compaction.
-        Err(status) if status.code() == Code::OutOfRange => Ok(true),
+        // The revision before cannot be in the future, so that this code means a compaction. etcd's proxy keeps only the message.
+        Err(status) if status.code() == Code::OutOfRange || ServerError::Compacted.is(&status) => {
+            Ok(true)
+        }
         Err(status) => Err(status),
     }
 }
