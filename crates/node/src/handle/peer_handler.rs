@@ -1,6 +1,7 @@
 //! Handles what the transport receives from other members, and opens the database for one that needs it.
 
 use std::sync::Arc;
+use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
 use ferrite_datadir::disk::Disk;
@@ -145,7 +146,12 @@ impl Handler for PeerHandler {
         self.links
             .apply
             .push(crate::stage::apply::Input::Flush(reply));
-        flushed.recv().map_err(|_| "this member is stopping")?;
+        while let Err(error) = flushed.recv_timeout(self.config.request_timeout()) {
+            match error {
+                RecvTimeoutError::Timeout => self.links.raft.push(Input::SnapshotWaits),
+                RecvTimeoutError::Disconnected => return Err("this member is stopping".into()),
+            }
+        }
         open(&self.links, msg, takes_index)
     }
 

@@ -26,6 +26,8 @@ pub(super) struct Databases {
     is_full: bool,
     /// The commit index at each tick of the last two election timeouts. A follower that lacks the oldest does not keep up.
     commits: VecDeque<LogIndex>,
+    /// For a leader: for how many ticks it has had entries to commit, and has committed none.
+    pub(super) stuck_ticks: usize,
     /// For a leader: the followers that wait.
     waiting: BTreeSet<MemberId>,
 }
@@ -54,7 +56,7 @@ impl<R> RaftStage<R> {
     }
 
     /// For a leader: whether a voter stores and applies entries.
-    fn is_sound(&self, id: MemberId) -> bool {
+    pub(super) fn is_sound(&self, id: MemberId) -> bool {
         match self.report_of(id) {
             _ if id == self.params.id => !self.waits_for_database() && !self.is_disk_stalled(),
             Some(report) => {
@@ -120,10 +122,17 @@ impl<R> RaftStage<R> {
             applied.is_some() && applied == state.waits_at,
         );
         state.waits_at = applied;
+        let committed = self.leadership.committed;
+        count(
+            &mut state.stuck_ticks,
+            leads
+                && committed < self.leadership.last_index
+                && state.commits.back() == Some(&committed),
+        );
         if state.commits.len() >= 2 * self.params.election_ticks {
             state.commits.pop_front();
         }
-        state.commits.push_back(self.leadership.committed);
+        state.commits.push_back(committed);
         state.is_spare &= has_leader && !leads;
         count(
             &mut state.spare_ticks,

@@ -98,7 +98,7 @@ impl<R> RaftStage<R> {
     }
 
     /// Transfers the leadership to the next voter by ID that follows the log, so that damaged members do not pass it back and forth.
-    /// Without one, this member leads on: it may be the only one whose log can win an election.
+    /// Voters with sound disks go first. Without a successor, this member leads on: it may be the only one whose log can win an election.
     pub(super) fn hand_over(&mut self) {
         self.yield_leadership();
         let (own, committed) = (self.params.id, self.raw.basic_status().hard_state.commit);
@@ -111,9 +111,16 @@ impl<R> RaftStage<R> {
         });
         let next = followers
             .map(|(id, _)| id)
-            .min_by_key(|id| id.0.wrapping_sub(own.0));
+            .min_by_key(|id| (!self.is_sound(*id), id.0.wrapping_sub(own.0)));
         if let Some(to) = next.filter(|_| self.raw.is_leader()) {
             self.raw.transfer_leader(to);
+        }
+    }
+
+    /// Hands over if nothing has been committed for two election timeouts. The caller knows an obstacle that another leader would not have.
+    pub(super) fn hand_over_if_stuck(&mut self) {
+        if self.databases.stuck_ticks >= 2 * self.params.election_ticks && !self.is_transferring() {
+            self.hand_over();
         }
     }
 
@@ -161,6 +168,12 @@ impl<R> RaftStage<R> {
     }
 
     pub(super) fn tick_leadership(&mut self) {
+        // A witness does not acknowledge the removal of the leader.
+        if !self.witnesses.ids.is_empty()
+            && self.witnesses.own_removal > Some(self.leadership.committed)
+        {
+            self.hand_over_if_stuck();
+        }
         let gives_way = self.tick_disks();
         (self.raw).set_campaign_allowed(!gives_way && self.restraint == Restraint::None);
         self.early_votes.tick();

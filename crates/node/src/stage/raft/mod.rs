@@ -146,6 +146,8 @@ pub enum Input<R> {
     TransferDebt(usize),
     /// Transfer leadership, if this member has it, because its database is damaged.
     HandOver,
+    /// A snapshot has waited long for a commit of the database.
+    SnapshotWaits,
     /// The apply stage has skipped entries. They may hold any proposal, so none is safe to propose again.
     Skipped,
     /// If this member leads in this term, it steps down and campaigns for the next one.
@@ -543,6 +545,7 @@ impl<R> RaftStage<R> {
             Input::TransferDebt(ticks) => self.set_transfer_debt(ticks),
             Input::Restraint(restraint) => self.set_restraint(restraint),
             Input::HandOver => self.hand_over(),
+            Input::SnapshotWaits => self.hand_over_if_stuck(),
             Input::Skipped => self.unconfirmed.clear(),
             Input::EndTerm(term) => self.raw.end_term(term),
             Input::Unreachable(id) => {

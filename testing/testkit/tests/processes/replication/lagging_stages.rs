@@ -303,3 +303,40 @@ async fn a_member_that_has_missed_the_compaction_of_an_emptied_store_passes_the_
     cluster.start_all().await;
     assert!(late.log_contains("initial corruption checking passed"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_is_elected_during_its_removal_hands_over_beside_a_witness() {
+    use ferrite_testkit::ServerKind::{Ferrite, Witness};
+    let _turn = beside_others().await;
+    let builder = Cluster::builder()
+        .kinds(&[Ferrite, Ferrite, Ferrite, Witness])
+        .election_ms(3_000);
+    let cluster = builder
+        .extra_args(&["--strict-reconfig-check=false"])
+        .start()
+        .await;
+    let leader = cluster.leader().await;
+    let [removed, other] = [1, 2].map(|it| cluster.member((leader + it) % 3));
+    let (client, id) = (
+        cluster.client(leader),
+        id_of(&cluster, removed.index()).await,
+    );
+    put(&cluster.client(removed.index()), "before", "v").await;
+    let absent = [other, cluster.member(3)];
+    absent.iter().for_each(|it| it.kill9());
+    let removal = tokio::spawn(async move { calls::try_remove_member(&client, id).await });
+    wait_until(
+        "only the removed member and the leader have the entry",
+        async || {
+            let log =
+                ferrite_wal::Wal::read(&removed.data_dir().join("member/wal"), &Default::default());
+            log.is_ok_and(|log| log.entries.last().is_some_and(|it| it.entry_type != 0))
+        },
+    )
+    .await;
+    cluster.member(leader).kill9();
+    removal.abort();
+    absent.iter().for_each(|it| it.start());
+    other.ready(WAIT_TIMEOUT * 2).await;
+    put_until_accepted(&cluster.client(other.index()), "after").await;
+}

@@ -74,31 +74,7 @@ async fn changes_from_before_a_received_database_never_reach_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs failpoints"]
-async fn a_leader_whose_commit_hangs_sends_the_last_committed_database() {
-    let _turn = beside_others().await;
-    let cluster = short_log()
-        .election_ms(2_000)
-        .variable("GOFAIL_HTTP", "127.0.0.1:0")
-        .start()
-        .await;
-    let leader = cluster.leader().await;
-    let late = cluster.member((leader + 1) % 3);
-    late.kill9();
-    leave_behind(&cluster, leader).await;
-    let failpoints = failpoints::address(cluster.member(leader)).await;
-    failpoints::set(&failpoints, "beforeCommit", r#"sleep("10m")"#);
-    put(&cluster.client(leader), "last", "v").await;
-    cluster.start_all().await;
-    late.await_log("applied snapshot").await;
-    assert_eq!(
-        get(&cluster.client(late.index()), "last").await.as_deref(),
-        Some("v")
-    );
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs failpoints"]
-async fn a_leader_whose_commit_hangs_hands_over_for_a_new_member() {
+async fn a_leader_whose_commit_hangs_hands_over_for_a_member_that_the_quorum_needs() {
     let _turn = beside_others().await;
     let builder = short_log()
         .members(4)
@@ -114,6 +90,7 @@ async fn a_leader_whose_commit_hangs_hands_over_for_a_new_member() {
     failpoints::set(&failpoints, "beforeCommit", r#"sleep("10m")"#);
     let new = cluster.member((leader + 1) % 4);
     replace_by_empty(&cluster, new, (leader + 2) % 4).await;
+    cluster.member((leader + 3) % 4).kill9();
     new.start_once_with(&["--initial-cluster-state=existing".to_owned()]);
     new.ready(WAIT_TIMEOUT * 2).await;
     assert!(get(&cluster.client(new.index()), "k0").await.is_some());
