@@ -17,9 +17,10 @@ use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use super::Context;
 use super::leases::{self, Leases};
-use super::query::{Current, SILENCE_MAX, are_same, current, sums_of, watch_from};
-use super::{Context, origin};
+use super::origin::Position;
+use super::query::{SILENCE_MAX, are_same, current, delivers_again, sums_of, watch_from};
 use crate::error::Error;
 use crate::history::revision;
 use crate::state::Sums;
@@ -41,30 +42,6 @@ const HELD_BYTES_MAX: usize = 4 << 20;
 /// for an election.
 const PATIENCE_MIN: Duration = Duration::from_secs(2);
 const PATIENCE_MAX: Duration = Duration::from_secs(10);
-
-/// What is known about the last received revision.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Position {
-    /// The revision.
-    pub revision: i64,
-    /// Checksums of its changes; `None` if they were not received.
-    pub sums: Option<Sums>,
-    /// ID of the cluster.
-    pub cluster_id: u64,
-    /// The highest term of the cluster so far.
-    pub raft_term: u64,
-}
-
-impl Position {
-    fn replacement(self, now: Current) -> Option<String> {
-        let earlier = Current {
-            revision: self.revision,
-            cluster_id: self.cluster_id,
-            raft_term: self.raft_term,
-        };
-        origin::replacement(now, earlier)
-    }
-}
 
 /// Complete revisions.
 #[derive(Debug)]
@@ -312,12 +289,25 @@ impl Follower {
         Ok(())
     }
 
-    /// Drops the held changes of a proxy unless its cluster still has the last delivered ones.
+    /// Drops the held changes of a proxy unless its cluster still has them, and the last delivered ones.
     async fn check_proxy(&mut self, client: &Client) -> Result<(), Ended> {
         let Some(delivered) = self.behind_proxy.filter(|_| !self.held.is_empty()) else {
             return Ok(());
         };
-        let checked = check_position(client, delivered).await;
+        let events = Vec::from_iter(self.held.iter().flat_map(|it| &it.events));
+        let checked = async {
+            check_position(client, delivered).await?;
+            // The proxy may also have reconnected between two of the held changes.
+            match delivers_again(client, &events).await {
+                Ok(true) => Ok(()),
+                Ok(false) => Err(Ended::Interrupted(format!(
+                    "the cluster was restored or compacted after revision {}",
+                    delivered.revision
+                ))),
+                Err(status) => Err(Ended::Broken(Some(status))),
+            }
+        };
+        let checked = checked.await;
         if checked.is_err() {
             (self.at, self.held, self.leases) = (delivered, Vec::new(), Leases::default());
         }

@@ -12,7 +12,7 @@ use ferrite_mvcc::schema::Bucket;
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
-use super::follow::Position;
+use super::origin::Position;
 use super::{Context, hanging, origin};
 use crate::database::{self, Auth};
 use crate::error::Error;

@@ -7,7 +7,6 @@ use ferrite_bolt::ReadTx;
 use ferrite_client::{Client, Status, pb};
 use ferrite_mvcc::schema::{Bucket, Revision};
 
-use super::follow::Position;
 use super::leases;
 use super::query::{self, Current};
 use crate::database;
@@ -16,6 +15,31 @@ use crate::state::Sums;
 
 /// Time to live of the lease that two endpoints are compared with, in seconds. It matters only if the revocation fails.
 const PROOF_TTL: i64 = 60;
+
+/// What is known about the last received revision.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Position {
+    /// The revision.
+    pub revision: i64,
+    /// Checksums of its changes; `None` if they were not received.
+    pub sums: Option<Sums>,
+    /// ID of the cluster.
+    pub cluster_id: u64,
+    /// The highest term of the cluster so far.
+    pub raft_term: u64,
+}
+
+impl Position {
+    /// Returns the reason if the cluster cannot have this position.
+    pub fn replacement(self, now: Current) -> Option<String> {
+        let earlier = Current {
+            revision: self.revision,
+            cluster_id: self.cluster_id,
+            raft_term: self.raft_term,
+        };
+        replacement(now, earlier)
+    }
+}
 
 /// What an endpoint says about its cluster.
 #[derive(Clone)]

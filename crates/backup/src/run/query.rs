@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ferrite_client::{Client, Code, ServerError, Status, pb};
+use ferrite_proto::mvccpb::Event;
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -161,5 +162,38 @@ pub async fn are_same(
     expected: Sums,
 ) -> Result<bool, Status> {
     Ok(found == expected
-        || found.puts == expected.puts && is_compacted_at(client, revision).await?)
+        || found.all == found.puts
+            && found.puts == expected.puts
+            && is_compacted_at(client, revision).await?)
+}
+
+/// Whether a new watch delivers these changes again. They must be whole revisions without a gap.
+pub async fn delivers_again(client: &Client, mut events: &[&Event]) -> Result<bool, Status> {
+    let Some((first, last)) = events.first().zip(events.last()) else {
+        return Ok(true);
+    };
+    if current(client).await?.revision < revision(last) {
+        return Ok(false);
+    }
+    let (_open, mut responses) = watch_from(client, revision(first)).await?;
+    while !events.is_empty() {
+        let response = tokio::time::timeout(SILENCE_MAX, responses.message())
+            .await
+            .unwrap_or(Ok(None))?;
+        let response = response.ok_or_else(|| Status::unavailable("the watch delivers nothing"))?;
+        if response.compact_revision != 0
+            || response
+                .events
+                .iter()
+                .zip(events)
+                .any(|(found, expected)| found != *expected)
+        {
+            return Ok(false);
+        }
+        if response.canceled {
+            return Err(Status::unavailable(response.cancel_reason));
+        }
+        events = events.get(response.events.len()..).unwrap_or_default();
+    }
+    Ok(true)
 }

@@ -10,7 +10,8 @@ use ferrite_proto::leasepb::Lease;
 use tokio::time::Instant;
 
 use super::Context;
-use super::follow::{Batch, Position};
+use super::follow::Batch;
+use super::origin::Position;
 use crate::changes::Block;
 use crate::error::Error;
 use crate::moment::Moment;

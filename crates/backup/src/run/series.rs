@@ -3,7 +3,7 @@
 use ferrite_client::Client;
 
 use super::Context;
-use super::follow::Position;
+use super::origin::Position;
 use super::query::{self, Current};
 use crate::catalog::Catalog;
 use crate::error::Error;

@@ -9,7 +9,6 @@ use std::time::Instant;
 
 use super::queue::{Queue, QueueState};
 use super::sync::{Arc, Mutex};
-use crate::pacing::constants::FURTHER_BATCHES_MAX;
 
 /// A stage with its channels.
 pub trait Worker {
@@ -82,12 +81,10 @@ impl<W: Worker> SharedStage<W> {
     fn submit(&self, inputs: Vec<W::Input>, is_limited: bool) -> Vec<W::Input> {
         let queued = self.run_here(inputs).err();
         let refused = queued.map_or_else(Vec::new, |it| self.queue.push_quietly(it, is_limited));
-        for _ in 0..FURTHER_BATCHES_MAX {
-            if self.queue.is_empty() || self.run_here(Vec::new()).is_err() {
-                return refused;
-            }
+        // The caller has other work, so it runs only one more batch.
+        if !self.queue.is_empty() && self.run_here(Vec::new()).is_ok() {
+            self.queue.wake();
         }
-        self.queue.wake();
         refused
     }
 
