@@ -46,4 +46,4 @@ pub mod threads;
 #[expect(dead_code, reason = "the rest of the store uses all of it")]
 pub mod version;
 
-pub use ferrite_node::{pacing, stage};
+pub use ferrite_node::stage;

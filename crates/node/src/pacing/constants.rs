@@ -52,9 +52,6 @@ pub const SLOW_READ_TIME: Duration = Duration::from_secs(1);
 /// Bytes of one message that a watch stream sends before other calls of its thread run. A watcher that is behind catches up only
 /// if it sends more in a turn than the writers add. It equals the history that a stream reads in one turn.
 pub const WATCH_TURN_BYTES: usize = 1 << 20;
-/// Previous values that a watch stream reads from the device at once. One after the other, they come more slowly than the events
-/// while a flood keeps the device busy. This is half of the threads for such reads.
-pub const WATCH_READS_AT_ONCE: usize = 8;
 
 /// Time after which a run of puts passes its answers on. Puts are slow if their user needs the rights for all keys of a large lease.
 /// The limit adds at most 100 wake-ups a second.
@@ -102,7 +99,3 @@ pub const PROBE_MARGIN: usize = 2;
 /// Most padding of the first such read. It then doubles while the reads are quick, so that it delays the member's responses by less
 /// than an election timeout. The leader may need them for its quorum.
 pub const PROBE_BYTES_FIRST: usize = 1 << 10;
-
-/// Batches of other threads' inputs that a thread runs in the raft stage, before it wakes the stage's thread and returns to its own work.
-/// A lone write brings four inputs in a row: its sync, two acknowledgements, and that it is applied.
-pub const FURTHER_BATCHES_MAX: usize = 3;

@@ -19,12 +19,14 @@ use ferrite_watch::{
 use crate::channel::device_reads;
 use crate::channel::mailbox::{ReplyBatch, Signal};
 use crate::channel::sync::{Arc, Mutex};
-use crate::pacing::constants::WATCH_READS_AT_ONCE;
 
 /// Most events in one batch of history. A revision is never split, so a batch can be larger.
 const SLICE_EVENTS_MAX: usize = 1000;
 /// Most bytes of previous values that are loaded together. The smallest page cache holds them.
 const LOADED_BYTES_MAX: usize = 1 << 20;
+/// Previous values that a watch stream reads from the device at once. One after the other, they come more slowly than the events
+/// while a flood keeps the device busy. This is half of the threads for such reads.
+const WATCH_READS_AT_ONCE: usize = 8;
 /// Time after which a stream gives a read of the device up. A watch has no deadline, and the other watchers of the stream wait too.
 pub const DEVICE_TIMEOUT: Duration = Duration::from_secs(5);
 
