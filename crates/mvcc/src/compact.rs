@@ -3,7 +3,7 @@
 //! [`Store::compact`] sets the compacted revision, which alone determines what can be read and is the same on every
 //! member. Each member removes old revisions at its own pace, which must never affect a response.
 //!
-//! A compaction waits for no reader. It holds the versions that unfinished responses need, and is repeated when these have ended.
+//! A compaction waits for no response. It holds the versions that unfinished responses need, and is repeated when these have ended.
 //! Readers have no effect on the database: it loses the same revisions on every member.
 
 use std::io;

@@ -619,13 +619,15 @@ impl Led {
 
 #[test]
 fn a_leader_whose_snapshot_waits_hands_over_to_a_sound_follower_if_it_commits_nothing() {
-    for (is_stuck, successor) in [(false, MemberId::NONE), (true, MemberId(3))] {
+    // One of these ticks checks the quorum.
+    let stuck = (22..33).map(|ticks| (true, ticks, MemberId(3)));
+    for (is_stuck, ticks, successor) in stuck.chain([(false, 25, MemberId::NONE)]) {
         let mut led = Led::new(5);
         if is_stuck {
             settle(&mut led.stage, propose(Term(1), 1));
         }
         let reports = |_| vec![follower(30, 0), follower(0, 0), ETCD, ETCD];
-        assert_eq!(led.run(25, reports), Reaction::Stays);
+        assert_eq!(led.run(ticks, reports), Reaction::Stays);
         settle(&mut led.stage, Input::SnapshotWaits);
         assert_eq!(led.stage.core().basic_status().lead_transferee, successor);
     }

@@ -352,7 +352,15 @@ async fn unsupported_stream_options_are_refused() {
     ] {
         assert_eq!(refused(&client, request).await, (code, text.to_owned()));
     }
-    // As in etcd, a sort target without a sort order is accepted.
+}
+
+#[tokio::test]
+async fn a_sort_target_without_an_order_is_accepted_for_one_message() {
+    let cluster = Cluster::builder().start().await;
+    let client = cluster.client(0);
+    let descending = (0..9).map(|n| requests::put(format!("k/{n}"), vec![b'9' - n]));
+    put_all(&client, descending).await;
+    let sort = "RangeStream does not support custom sort orders";
     let by_value = RangeRequest {
         sort_target: SortTarget::Value as i32,
         ..everything()

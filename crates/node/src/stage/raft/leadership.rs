@@ -106,7 +106,8 @@ impl<R> RaftStage<R> {
             *id != own
                 && !progress.is_learner
                 && !self.witnesses.ids.contains(id)
-                && progress.recent_active
+                // Each check of the quorum clears that flag until the next response.
+                && (progress.recent_active || self.is_heard(*id))
                 && progress.matched >= committed
         });
         let next = followers
