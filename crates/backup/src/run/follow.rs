@@ -298,7 +298,7 @@ impl Follower {
         let checked = async {
             check_position(client, delivered).await?;
             // The proxy may also have reconnected between two of the held changes.
-            match delivers_again(client, &events).await {
+            match delivers_again(client, delivered.revision, &events).await {
                 Ok(true) => Ok(()),
                 Ok(false) => Err(Ended::Interrupted(format!(
                     "the cluster was restored or compacted after revision {}",
