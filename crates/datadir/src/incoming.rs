@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use ferrite_apply::Applier;
+use ferrite_apply::{AppliedPosition, Applier};
 use ferrite_bolt::CopyCheck;
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::Cluster;
@@ -34,9 +34,11 @@ pub struct Incoming {
     disk: Disk,
     options: DatabaseOptions,
     member_id: MemberId,
-    /// The term of the raft message.
-    leader_term: Term,
-    /// The raft snapshot that the database must fit.
+    /// The applied index that the raft message promises.
+    applied: LogIndex,
+    /// The term of that index.
+    term: Term,
+    /// The raft snapshot in that message.
     snapshot: Snapshot,
     manifest: Option<Manifest>,
     /// The index file of this transfer alone. The installation of an earlier one must not take a file that is still written.
@@ -48,6 +50,7 @@ pub struct Incoming {
     /// Verifies the pages, once the index file is complete and has proved to be sound.
     pages: Option<CopyCheck>,
     progress: Progress,
+    report_newer: Box<dyn Fn(AppliedPosition) + Send>,
 }
 
 fn damaged(reason: impl std::fmt::Display) -> String {
@@ -57,6 +60,10 @@ fn damaged(reason: impl std::fmt::Display) -> String {
 impl Incoming {
     /// Begins to check what follows `message`.
     pub fn new(disk: &Disk, data_dir: &DataDir, member_id: MemberId, message: &Message) -> Self {
+        let metadata = message
+            .snapshot
+            .as_ref()
+            .and_then(|snapshot| snapshot.metadata.as_ref());
         let manifest = Manifest::decode(&message.context);
         let size = manifest.map_or(0, |manifest| {
             manifest.index_bytes.saturating_add(manifest.database_bytes)
@@ -66,7 +73,8 @@ impl Incoming {
             disk: disk.clone(),
             options: data_dir.database_options(),
             member_id,
-            leader_term: message.term,
+            applied: metadata.map_or(LogIndex::ZERO, |metadata| metadata.index),
+            term: metadata.map_or(Term::ZERO, |metadata| metadata.term),
             snapshot: message.snapshot.clone().unwrap_or_default(),
             manifest,
             index: disk.index_at(data_dir.files().arriving_index(transfer)),
@@ -75,6 +83,7 @@ impl Incoming {
             index_bytes_received: 0,
             pages: None,
             progress: Progress::receiving(&data_dir.metrics, message.from, size),
+            report_newer: Box::new(drop),
         }
     }
 
@@ -82,6 +91,13 @@ impl Incoming {
     #[must_use]
     pub fn with_index_at(mut self, path: PathBuf) -> Self {
         self.accepted_index = path;
+        self
+    }
+
+    /// Reports the position of a database that is refused because it is newer than its raft snapshot.
+    #[must_use]
+    pub fn on_newer_database(mut self, report: impl Fn(AppliedPosition) + Send + 'static) -> Self {
+        self.report_newer = Box::new(report);
         self
     }
 
@@ -102,22 +118,20 @@ impl Incoming {
         Ok(())
     }
 
-    /// The index and the term of the raft snapshot.
-    fn position(&self) -> (LogIndex, Term) {
-        (self.snapshot.metadata.as_ref()).map_or_else(Default::default, |it| (it.index, it.term))
-    }
-
     /// Returns the membership that the database has, and the one that it must have.
-    fn check_metadata(&self, facts: DatabaseMetadata) -> Result<(Cluster, Cluster), String> {
-        let (applied, term) = self.position();
-        if facts.progress.index != applied {
+    fn check_metadata(&self, view: &DatabaseView) -> Result<(Cluster, Cluster), String> {
+        let facts = DatabaseMetadata::read(view).map_err(damaged)?;
+        if facts.progress.index > self.applied {
+            (self.report_newer)(facts.progress);
+        }
+        if facts.progress.index != self.applied {
             return Err(format!(
-                "the database holds applied index {}, the raft snapshot it came with {}. If a leader of etcd repeats this, start another member, or run etcd on this one until it has caught up",
-                facts.progress.index, applied
+                "the database holds applied index {}, the raft snapshot it came with {}",
+                facts.progress.index, self.applied
             ));
         }
         // This member would refuse every entry after the snapshot.
-        if applied > LogIndex::ZERO && term == Term::ZERO {
+        if self.applied > LogIndex::ZERO && self.term == Term::ZERO {
             return Err("the raft snapshot has no term".to_owned());
         }
         facts.check_versions().map_err(|error| error.to_string())?;
@@ -153,7 +167,7 @@ impl Incoming {
         let backend = Backend::new(engine.view().map_err(damaged)?);
         Store::restore(backend, &mut NoLeases, RestoreOptions::default()).map_err(damaged)?;
         members::replace(&engine, stored, cluster)
-            .and_then(|()| store_term(&engine, self.position().1))
+            .and_then(|()| store_term(&engine, self.term))
             .and_then(|()| engine.db().rewrite_stamp())
             .map_err(|error| error.to_string())
     }
@@ -180,15 +194,10 @@ impl SnapshotCheck for Incoming {
         Ok(index.len())
     }
 
-    fn finish(mut self: Box<Self>, file: &Path) -> Result<Option<Snapshot>, String> {
+    fn finish(self: Box<Self>, file: &Path) -> Result<(), String> {
         let db = self.disk.open_read_only(file).map_err(damaged)?;
         let view = DatabaseView::open(&db).map_err(damaged)?;
-        let facts = DatabaseMetadata::read(&view).map_err(damaged)?;
-        let later = facts.later_snapshot(&self.snapshot, self.leader_term);
-        if let Some(later) = &later {
-            self.snapshot.clone_from(later);
-        }
-        let (stored, cluster) = self.check_metadata(facts)?;
+        let (stored, cluster) = self.check_metadata(&view)?;
         // With another page size, the check of the pages may have compared none.
         let is_verified = self.pages.is_some()
             && self.manifest.is_some_and(|manifest| {
@@ -205,7 +214,7 @@ impl SnapshotCheck for Incoming {
         }
         // Without it, the installation builds the index file again.
         let _absent = (self.index.fs).rename(&self.index.path, &self.accepted_index);
-        Ok(later)
+        Ok(())
     }
 }
 

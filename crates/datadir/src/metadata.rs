@@ -8,7 +8,7 @@ use ferrite_membership::version_policy::{STORAGE_VERSION_SINCE, ServerTooOld, Un
 use ferrite_membership::{Cluster, ClusterId, Version, bucket};
 use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_mvcc::{Backend, FileView, ReadError};
-use ferrite_proto::raftpb::{ConfState, Snapshot};
+use ferrite_proto::raftpb::ConfState;
 use ferrite_proto::{LogIndex, MemberId, Term, walpb};
 
 use super::engine::Engine;
@@ -175,42 +175,6 @@ impl DatabaseMetadata {
     pub fn updated_learner(&self, record: &walpb::Snapshot) -> Option<MemberId> {
         (self.cluster.voters().map(|it| it.id))
             .find(|id| self.is_learner_in_raft(record, *id) == Some(true))
-    }
-
-    /// Returns the raft snapshot of this database, which a leader of `leader_term` has sent with an earlier one.
-    ///
-    /// A killed etcd can lose its last commit index, although its database has applied those entries. It learns their commit again
-    /// only with a quorum, which may need the receiver. The entries are committed, so the leader's log has them.
-    ///
-    /// Returns `None` in all other cases, and if the membership after those entries is in doubt.
-    pub fn later_snapshot(&self, sent: &Snapshot, leader_term: Term) -> Option<Snapshot> {
-        let (AppliedPosition { index, term }, mut later) = (self.progress, sent.clone());
-        let metadata = later.metadata.as_mut()?;
-        // The file of etcd 3.5 shows neither a promotion nor a new peer URL among those entries.
-        if index <= metadata.index
-            || !self.has_reliable_members()
-            || !(metadata.term..leader_term).contains(&term)
-        {
-            return None;
-        }
-        (metadata.index, metadata.term) = (index, term);
-        let record = walpb::Snapshot {
-            conf_state: metadata.conf_state.clone(),
-            ..Default::default()
-        };
-        // In the file of etcd 3.6, a promotion looks like an update of the learner's URLs.
-        if self.cluster.version < Some(Version::new(3, 7, 0))
-            && self.updated_learner(&record).is_some()
-        {
-            return None;
-        }
-        let mut cluster = self.cluster.clone();
-        for (id, member) in &mut cluster.members {
-            member.is_learner &= self.is_learner_in_raft(&record, *id) != Some(false);
-        }
-        metadata.conf_state = Some(cluster.conf_state());
-        later.data = ferrite_membership::v2store::encode(&cluster).into();
-        Some(later)
     }
 
     /// The cluster version.

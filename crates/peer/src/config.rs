@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ferrite_membership::ClusterId;
 use ferrite_proto::MemberId;
-use ferrite_proto::raftpb::{Message, Snapshot};
+use ferrite_proto::raftpb::Message;
 
 /// Fixed settings of a [`Transport`](crate::Transport).
 #[derive(Clone, Debug)]
@@ -145,16 +145,15 @@ pub trait SnapshotCheck: Send {
         Ok(0)
     }
 
-    /// Checks the complete file before it gets its final name. If the file is newer than the raft snapshot in its message,
-    /// returns the one that fits it.
+    /// Checks the complete file before it gets its final name.
     ///
     /// # Errors
     /// The file is damaged, or does not match its message.
-    fn finish(self: Box<Self>, file: &Path) -> Result<Option<Snapshot>, String>;
+    fn finish(self: Box<Self>, file: &Path) -> Result<(), String>;
 }
 
 impl<F: FnOnce(&Path) -> Result<(), String> + Send> SnapshotCheck for F {
-    fn finish(self: Box<Self>, file: &Path) -> Result<Option<Snapshot>, String> {
-        self(file).map(|()| None)
+    fn finish(self: Box<Self>, file: &Path) -> Result<(), String> {
+        self(file)
     }
 }

@@ -503,7 +503,7 @@ impl Server {
                 Err(error) => break Err(error),
             }
         };
-        let mut msg = match head {
+        let msg = match head {
             Ok(msg) => msg,
             Err(error) => {
                 tracing::warn!(
@@ -563,7 +563,7 @@ impl Server {
             "incoming-snapshot-message-size" = go_text::size(message_size),
             "receiving database snapshot"
         );
-        let saved = self.save(&mut body, first, (index, &mut msg), limit).await;
+        let saved = self.save(&mut body, first, (index, &msg), limit).await;
         let (size, _installing) = match saved {
             Ok(saved) => saved,
             Err(error) => {
@@ -615,7 +615,7 @@ impl Server {
         &self,
         body: &mut Incoming,
         first: Bytes,
-        (index, msg): (LogIndex, &mut ferrite_proto::raftpb::Message),
+        (index, msg): (LogIndex, &ferrite_proto::raftpb::Message),
         limit: Duration,
     ) -> Result<(u64, Option<MutexGuard<'_, ()>>), String> {
         let core = &self.transport.shared.core;
@@ -647,7 +647,6 @@ impl Server {
         let saved = saver.finish().await.map_err(|e| e.to_string())?;
         let handler = &self.transport.shared.core.handler;
         handler.saved_database(saved.took, saved.synced);
-        msg.snapshot = saved.later.or(msg.snapshot.take());
         Ok((saved.bytes, installing))
     }
 

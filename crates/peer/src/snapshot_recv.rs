@@ -8,7 +8,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use ferrite_proto::LogIndex;
-use ferrite_proto::raftpb::Snapshot;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::SnapshotCheck;
@@ -95,8 +94,6 @@ pub(crate) struct Saved {
     pub(crate) took: Duration,
     /// Duration of the sync.
     pub(crate) synced: Duration,
-    /// The raft snapshot that replaces the one in the message.
-    pub(crate) later: Option<Snapshot>,
 }
 
 /// Writes one database on a blocking thread. If dropped before [`Saver::finish`], it leaves no file.
@@ -111,7 +108,7 @@ impl Saver {
         let (chunks, rx) = mpsc::channel(CHUNKS);
         let (tx, done) = oneshot::channel();
         tokio::task::spawn_blocking(move || {
-            let result = save(&dir, index, rx, check);
+            let result = save(&dir, &file_name(index), rx, check);
             // The receiver is gone if the transfer was aborted.
             let _ = tx.send(result);
         });
@@ -146,7 +143,7 @@ fn finish_sync(thread: Option<std::thread::JoinHandle<io::Result<()>>>) -> io::R
 
 fn save(
     dir: &Path,
-    index: LogIndex,
+    name: &str,
     mut chunks: mpsc::Receiver<Option<Bytes>>,
     mut check: Box<dyn SnapshotCheck>,
 ) -> io::Result<Saved> {
@@ -181,15 +178,12 @@ fn save(
         }
     }
     finish_sync(syncing)?;
-    let later = check.finish(&temporary.path).map_err(io::Error::other)?;
-    let metadata = later.as_ref().and_then(|it| it.metadata.as_ref());
-    let name = file_name(metadata.map_or(index, |it| it.index));
-    let synced = temporary.keep_as(dir, &name, sync_dir)?;
+    check.finish(&temporary.path).map_err(io::Error::other)?;
+    let synced = temporary.keep_as(dir, name, sync_dir)?;
     Ok(Saved {
         bytes: written,
         took: started.elapsed(),
         synced,
-        later,
     })
 }
 

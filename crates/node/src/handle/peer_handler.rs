@@ -21,7 +21,7 @@ use super::snapshot_watchdog::{TimedReader, Watchdog};
 use crate::channel::mailbox;
 use crate::config::Config;
 use crate::stage::log::Input as LogInput;
-use crate::stage::raft::Input;
+use crate::stage::raft::{Input, Transfer};
 use crate::state::Event;
 use crate::threads::links::Links;
 use crate::threads::transfer::PacedReader;
@@ -166,12 +166,12 @@ impl Handler for PeerHandler {
     }
 
     fn check_snapshot(&self, msg: &Message) -> Box<dyn SnapshotCheck> {
-        Box::new(Incoming::new(
-            &self.disk,
-            &self.config.directory(),
-            self.member_id,
-            msg,
-        ))
+        let (raft, transfer) = (self.links.raft.clone(), Transfer::from(msg));
+        raft.push(Input::SnapshotArrives(transfer));
+        let incoming = Incoming::new(&self.disk, &self.config.directory(), self.member_id, msg);
+        Box::new(incoming.on_newer_database(move |position| {
+            raft.push(Input::NewerDatabase(transfer, position));
+        }))
     }
 }
 

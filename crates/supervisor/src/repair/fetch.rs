@@ -192,9 +192,7 @@ impl Fetch<'_> {
                 file.sync()?;
             }
         }
-        if check.finish(&files.fetched_database())?.is_some() {
-            return Err("the database is newer than its message says".into());
-        }
+        check.finish(&files.fetched_database())?;
         Ok(file.sync()?)
     }
 }

@@ -117,7 +117,7 @@ fn run(bytes: &[u8]) {
     .finish(&path)
     {
         Err(reason) => feature(&reason),
-        Ok(_) => {
+        Ok(()) => {
             feature("accepted");
             adopt(&path, &file);
         }

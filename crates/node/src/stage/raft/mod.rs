@@ -11,6 +11,7 @@ mod database;
 mod disks;
 mod early_votes;
 mod leadership;
+mod lost_commit;
 mod priority;
 mod proposals;
 mod reads;
@@ -25,6 +26,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ferrite_apply::AppliedPosition;
 use ferrite_injected_bugs::{injected_bug, invariant, rare_branch};
 use ferrite_lifecycle::gate::Restraint;
 use ferrite_lifecycle::join::addresses::Addresses;
@@ -48,6 +50,8 @@ use changes::LoggedChanges;
 use database::Databases;
 use disks::Disks;
 use early_votes::EarlyVotes;
+use lost_commit::LostCommit;
+pub use lost_commit::Transfer;
 use priority::Priorities;
 use proposals::Held;
 use reads::ReadRound;
@@ -148,6 +152,10 @@ pub enum Input<R> {
     HandOver,
     /// A snapshot has waited long for a commit or a read of the database.
     SnapshotWaits,
+    /// A leader has begun to send a snapshot to this member.
+    SnapshotArrives(Transfer),
+    /// A transfer was refused, because its database has this position, which is after its snapshot.
+    NewerDatabase(Transfer, AppliedPosition),
     /// The apply stage has skipped entries. They may hold any proposal, so none is safe to propose again.
     Skipped,
     /// If this member leads in this term, it steps down and campaigns for the next one.
@@ -307,6 +315,7 @@ pub struct RaftStage<R> {
     unstored: Unstored,
     witnesses: Witnesses,
     catch_up: CatchUp,
+    lost_commit: LostCommit,
     unsent_reads: Vec<R>,
     rounds: VecDeque<ReadRound<R>>,
     read_context: u64,
@@ -351,6 +360,7 @@ impl<R> RaftStage<R> {
             unsent: Unsent::default(),
             succession: None,
             catch_up: CatchUp::default(),
+            lost_commit: LostCommit::default(),
             unsent_reads: Vec::new(),
             rounds: VecDeque::new(),
             read_context,
@@ -546,6 +556,10 @@ impl<R> RaftStage<R> {
             Input::Restraint(restraint) => self.set_restraint(restraint),
             Input::HandOver => self.hand_over(),
             Input::SnapshotWaits => self.hand_over_if_stuck(),
+            Input::SnapshotArrives(transfer) => {
+                (effects.send).extend(self.lost_commit.reminders(self.params.id, transfer));
+            }
+            Input::NewerDatabase(transfer, database) => self.lost_commit.note(transfer, database),
             Input::Skipped => self.unconfirmed.clear(),
             Input::EndTerm(term) => self.raw.end_term(term),
             Input::Unreachable(id) => {
@@ -554,15 +568,7 @@ impl<R> RaftStage<R> {
             }
             Input::Unsent(message) => self.unsent.push(message),
             Input::Stopped(id) => self.member_stopped(id),
-            Input::SnapshotSent { id, ok } => {
-                let status = if ok {
-                    SnapshotStatus::Finish
-                } else {
-                    SnapshotStatus::Failure
-                };
-                self.raw.report_snapshot(id, status);
-                self.catch_up.end_transfer(id);
-            }
+            Input::SnapshotSent { id, ok } => self.end_transfer(id, ok),
             Input::DatabaseBusy(applied) => self.databases.busy_at = Some(applied),
             Input::Tick => self.tick(effects),
             Input::AdvanceTicks(ticks) => {
@@ -571,6 +577,15 @@ impl<R> RaftStage<R> {
                 }
             }
         }
+    }
+
+    fn end_transfer(&mut self, to: MemberId, succeeded: bool) {
+        let status = match succeeded {
+            true => SnapshotStatus::Finish,
+            false => SnapshotStatus::Failure,
+        };
+        self.raw.report_snapshot(to, status);
+        self.catch_up.end_transfer(to);
     }
 
     fn step_message(&mut self, message: Message, effects: &mut Effects<R>) {

@@ -1,6 +1,6 @@
 //! A killed etcd loses its last commit index. As the next leader, it sends a database that is newer than its raft snapshot.
 
-use ferrite_testkit::ServerKind::{self, Etcd, Etcd36, Ferrite};
+use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite};
 use ferrite_testkit::{Cluster, Ports, calls, pb, put_until_accepted, requests};
 
 use crate::{await_cluster_version, beside_others};
@@ -15,6 +15,12 @@ async fn a_member_that_the_quorum_needs_takes_the_snapshot_of_a_killed_etcd_3_7(
 #[ignore = "needs ETCD_36_DIR"]
 async fn a_member_that_the_quorum_needs_takes_the_snapshot_of_a_killed_etcd_3_6() {
     takes_the_snapshot(Etcd36, "3.6").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
+async fn a_member_that_the_quorum_needs_takes_the_snapshot_of_a_killed_etcd_3_5() {
+    takes_the_snapshot(Etcd35, "3.5").await;
 }
 
 async fn takes_the_snapshot(etcd: ServerKind, version: &str) {
