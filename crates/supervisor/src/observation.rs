@@ -44,7 +44,7 @@ pub fn observe(node: &Node) -> Observation {
         term: status.term(),
         committed: status.committed(),
         stored: status.stored(),
-        log_end: (status.last_term(), status.last_index()),
+        log_end: status.log_end(),
         matched: status.matched(),
         links: others.chain([(node.member_id(), Link::Stable)]).collect(),
         is_corrupt: !published.alarms(AlarmType::Corrupt).is_empty(),

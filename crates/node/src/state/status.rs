@@ -166,8 +166,8 @@ impl Status {
     pub fn publish(&self, seen: &Leadership, now: Instant) {
         self.term.store(seen.term.0, Ordering::Release);
         self.committed.store(seen.committed.0, Ordering::Release);
-        self.last_index.store(seen.last_index.0, Ordering::Release);
         self.last_term.store(seen.last_term.0, Ordering::Release);
+        self.last_index.store(seen.last_index.0, Ordering::Release);
         self.is_early.store(seen.is_early, Ordering::Release);
         self.is_leader.store(seen.is_leader, Ordering::Release);
         self.seen.store(self.since_origin(now), Ordering::Release);
@@ -250,9 +250,10 @@ impl Status {
         LogIndex(self.last_index.load(Ordering::Acquire))
     }
 
-    /// The term of the last entry of the log.
-    pub fn last_term(&self) -> Term {
-        Term(self.last_term.load(Ordering::Acquire))
+    /// The term and the index of the last entry. The term is stored first, so it is never older than the index.
+    pub fn log_end(&self) -> (Term, LogIndex) {
+        let index = self.last_index();
+        (Term(self.last_term.load(Ordering::Acquire)), index)
     }
 
     /// When this member was last elected. As in etcd, elections of other members are not recorded.
