@@ -4,10 +4,12 @@
 //! database with an earlier raft snapshot. The receiver refuses the pair, because the file need not show how those entries have changed
 //! the membership. If the quorum needs the receiver, the leader never commits again, and repeats the same snapshot.
 //!
-//! Only a follower takes a commit index from a message. So the receiver answers the repetition with an empty append of the next term,
-//! although it has won no election. That is safe for three reasons:
+//! Only a follower takes a commit index from a message. So the receiver answers the repetition with an empty append of the next term.
+//! That is safe for four reasons:
 //!
 //! - A member may enter a later term at any time.
+//! - The append has no sender, so etcd takes nobody for the leader of that term. It may have led that term itself when the append
+//!   arrives, and it ends if it must forward a proposal that carries a term.
 //! - An append without entries changes no log.
 //! - The database proves that the entry is committed, and a leader has all committed entries. Raft also compares the entry's term.
 //!
@@ -17,7 +19,7 @@ use ferrite_apply::AppliedPosition;
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{MemberId, Term};
 
-/// The database of etcd 3.4 holds no term, so it gets a reminder for each possible one, up to this many.
+/// After an upgrade from etcd 3.4, the database holds no term. The leader then gets a reminder for each possible one, up to this many.
 const TERMS_MAX: usize = 1_000;
 
 /// The transfer of a snapshot, as its raft message describes it.
@@ -52,9 +54,9 @@ impl LostCommit {
         self.0 = Some((transfer, database));
     }
 
-    /// Returns the reminders that the member `own` sends when a transfer begins. A leader that commits without this member sends a
+    /// Returns the reminders to send when a transfer begins. A leader that commits without this member sends a
     /// later snapshot, and keeps its term.
-    pub(super) fn reminders(&mut self, own: MemberId, transfer: Transfer) -> Vec<Message> {
+    pub(super) fn reminders(&mut self, transfer: Transfer) -> Vec<Message> {
         let Some((_, database)) = self.0.take().filter(|(last, _)| *last == transfer) else {
             return Vec::new();
         };
@@ -64,7 +66,7 @@ impl LostCommit {
         };
         let reminder = |log_term| Message {
             msg_type: MessageType::MsgApp as i32,
-            from: own,
+            from: MemberId::NONE,
             to: transfer.leader,
             term: Term(transfer.term.0.saturating_add(1)),
             index: database.index,
@@ -101,9 +103,10 @@ mod tests {
     fn reminded_terms(database_term: u64, next: Transfer) -> Vec<u64> {
         let mut lost = LostCommit::default();
         lost.note(transfer(5, 10), position(12, database_term));
-        let reminders = lost.reminders(MemberId(1), next);
+        let reminders = lost.reminders(next);
         for it in &reminders {
             assert_eq!((it.term.0, it.index.0, it.commit.0), (6, 12, 12));
+            assert_eq!((it.from, it.to), (MemberId::NONE, MemberId(2)));
         }
         reminders.iter().map(|it| it.log_term.0).collect()
     }

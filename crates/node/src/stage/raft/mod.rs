@@ -557,7 +557,7 @@ impl<R> RaftStage<R> {
             Input::HandOver => self.hand_over(),
             Input::SnapshotWaits => self.hand_over_if_stuck(),
             Input::SnapshotArrives(transfer) => {
-                (effects.send).extend(self.lost_commit.reminders(self.params.id, transfer));
+                (effects.send).extend(self.lost_commit.reminders(transfer));
             }
             Input::NewerDatabase(transfer, database) => self.lost_commit.note(transfer, database),
             Input::Skipped => self.unconfirmed.clear(),
