@@ -134,6 +134,12 @@ impl Standing {
         other.moves.last().is_none_or(|it| self.moves.contains(it))
     }
 
+    /// The digest of the agreed move, while that move is not complete.
+    pub(crate) fn open_digest(&self) -> Option<u64> {
+        let is_open = !self.agreed.is_empty() && self.agreed_at.is_some();
+        self.moves.last().copied().filter(|_| is_open)
+    }
+
     /// The URLs at which it expects a member.
     pub(crate) fn place(&self, id: MemberId) -> Option<&Vec<String>> {
         let listed = self.listing.places.get(&id)?;

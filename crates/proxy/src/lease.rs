@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::call::{Caller, strip_status};
 use crate::leader::{LeaderMonitor, no_leader};
 use crate::namespace::Namespace;
-use crate::renewer::{KeepAliveResult, Renewer};
+use crate::renewer::{Bypass, KeepAliveResult, Renewer};
 
 /// Maximum number of responses queued for a client.
 const ANSWERS_MAX: usize = 256;
@@ -69,7 +69,9 @@ impl Lease for LeaseService {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let mut required = self.leader.require(request.metadata()).await?;
         let caller = Caller::of(request.metadata());
-        let renewer = match caller.token().is_empty() {
+        let is_shared = caller.token().is_empty();
+        let bypass = is_shared.then(|| Bypass::new(self.client.clone()));
+        let renewer = match is_shared {
             true => self.renewer.clone(),
             false => Renewer::start(self.client.clone(), caller.without_timeout()),
         };
@@ -77,7 +79,7 @@ impl Lease for LeaseService {
         let (answers, answered) = mpsc::channel(ANSWERS_MAX);
         tokio::spawn(async move {
             tokio::select! {
-                () = renewer.serve(requests, &answers) => {}
+                () = renewer.serve(requests, &answers, bypass.as_ref()) => {}
                 () = required.lost() => drop(answers.send(Err(no_leader())).await),
                 () = answers.closed() => {}
             }

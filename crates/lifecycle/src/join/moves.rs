@@ -74,6 +74,18 @@ impl<'a> Sight<'a> {
             .find(|moves| !moves.is_empty())
     }
 
+    /// Whether two voters have stored different digests for their move, because a voter has got a new instance in between.
+    /// They agree again before they connect, so that all entries of a move are written under one digest.
+    fn has_other_digest(&self, other: &Process<'_>) -> bool {
+        let voters = &self.own.standing.listing.voters;
+        let digest = |it: &Process<'_>| {
+            it.standing
+                .open_digest()
+                .filter(|_| voters.contains(&it.id))
+        };
+        (digest(&self.own).zip(digest(other))).is_some_and(|(own, its)| own != its)
+    }
+
     /// The move of all voters that is possible and needed.
     pub(crate) fn proposal(&self) -> Option<Proposal> {
         let own = &self.own.standing;
@@ -98,7 +110,7 @@ impl<'a> Sight<'a> {
         if self.has_leader
             || (can_elect && !injected_bug!("quorum-joins-movers"))
             || voters().count() < own.listing.voters.len()
-            || voters().all(|it| self.own.lists(it))
+            || voters().all(|it| self.own.lists(it) && !self.has_other_digest(it))
             || all.iter().all(|it| it.urls != self.own.urls)
         {
             return None;
@@ -156,6 +168,7 @@ impl<'a> Sight<'a> {
             .filter(|(id, _)| own.listing.voters.contains(id));
         other.is_older()
             || (other.lists(&self.own)
+                && !self.has_other_digest(other)
                 && voters.all(|(id, urls)| other.standing.expects(*id, urls)))
     }
 

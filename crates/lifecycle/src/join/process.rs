@@ -88,13 +88,12 @@ impl<'a> Process<'a> {
 
     /// Whether its log has entries of a move of all voters that is not in the past of the other process.
     ///
-    /// A move writes its first entry only when all voters have stored it.
+    /// A move writes its first entry only when all voters have stored the same digest.
     pub(super) fn has_run_apart_from(&self, other: &Process<'_>) -> bool {
         let (own, its) = (&self.standing, &other.standing);
         let log_end = self.running.role().map(|it| it.log_end);
         let has_written = own.agreed_at.is_some() && log_end > own.agreed_at;
-        // Two voters may have different digests for one open move, until they take that of their leader.
-        !its.has_moves_of(own) && (own.agreed.is_empty() || (has_written && its.agreed.is_empty()))
+        !its.has_moves_of(own) && (own.agreed.is_empty() || has_written)
     }
 
     /// Whether it expects the other process where that runs.

@@ -95,6 +95,8 @@ impl Machine {
                 (standing.agreed, standing.agreed_at) =
                     (it.places, it.digest.map(|_| seen.log_end));
                 if let Some(digest) = it.digest {
+                    // The digest of the open move comes last, also if an earlier agreement had it.
+                    standing.moves.retain(|it| *it != digest);
                     remember(&mut standing.moves, digest);
                 }
                 self.run.welcoming.clear();
