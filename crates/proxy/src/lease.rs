@@ -1,5 +1,7 @@
 //! The Lease service.
 
+use std::sync::Arc;
+
 use ferrite_client::{Client, pb};
 use ferrite_proto::etcdserverpb::lease_server::Lease;
 use tokio::sync::mpsc;
@@ -9,7 +11,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::call::{Caller, strip_status};
 use crate::leader::{LeaderMonitor, no_leader};
 use crate::namespace::Namespace;
-use crate::renewer::{Bypass, KeepAliveResult, Renewer};
+use crate::renewer::{Bypass, Bypasses, KeepAliveResult, Renewer};
 
 /// Maximum number of responses queued for a client.
 const ANSWERS_MAX: usize = 256;
@@ -22,6 +24,7 @@ pub struct LeaseService {
     leader: LeaderMonitor,
     /// For all clients without a token.
     renewer: Renewer,
+    bypasses: Arc<Bypasses>,
 }
 
 impl LeaseService {
@@ -30,6 +33,7 @@ impl LeaseService {
     pub fn new(client: Client, namespace: Namespace, leader: LeaderMonitor) -> Self {
         LeaseService {
             renewer: Renewer::start(client.clone(), Caller::default()),
+            bypasses: Arc::new(Bypasses::new(client.clone())),
             client,
             namespace,
             leader,
@@ -70,7 +74,7 @@ impl Lease for LeaseService {
         let mut required = self.leader.require(request.metadata()).await?;
         let caller = Caller::of(request.metadata());
         let is_shared = caller.token().is_empty();
-        let bypass = is_shared.then(|| Bypass::new(self.client.clone()));
+        let bypass = is_shared.then(|| Bypass::new(Arc::clone(&self.bypasses)));
         let renewer = match is_shared {
             true => self.renewer.clone(),
             false => Renewer::start(self.client.clone(), caller.without_timeout()),

@@ -8,12 +8,13 @@
 //! therefore repeats it on a stream of its own, and takes the first response.
 
 use std::collections::HashMap;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ferrite_client::{Client, Code, pb};
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::{Status, Streaming};
 
@@ -29,6 +30,8 @@ const REQUESTS_MAX: usize = 1024;
 const PAUSE: Duration = Duration::from_millis(100);
 /// The time after which a renewal is late. Go's client repeats a renewal as often.
 const LATE: Duration = Duration::from_millis(500);
+/// Maximum number of streams for late renewals. After a pause of the member, the renewals of all clients are late.
+const BYPASSES_MAX: usize = 256;
 
 /// The response to one renewal.
 pub type KeepAliveResult = Result<pb::LeaseKeepAliveResponse, Status>;
@@ -147,17 +150,51 @@ impl Renewer {
     }
 }
 
-/// The stream of one client for its late renewals. It is open only while one of them waits, because a member limits its streams.
-pub struct Bypass {
+/// Opens the streams for late renewals. They have connections of their own, so that a member's limit of streams holds up no other call.
+pub struct Bypasses {
     client: Client,
+    /// Exists while one of the streams does. The next one gets the endpoints of that time.
+    separate: Mutex<Weak<Client>>,
+    streams: Semaphore,
+}
+
+impl Bypasses {
+    /// Connects to the members of this client when a renewal is late.
+    pub fn new(client: Client) -> Self {
+        Bypasses {
+            client,
+            separate: Mutex::default(),
+            streams: Semaphore::new(BYPASSES_MAX),
+        }
+    }
+
+    fn separate_client(&self) -> Arc<Client> {
+        let mut separate = self.separate.lock();
+        let client = (separate.upgrade()).unwrap_or_else(|| Arc::new(self.client.separate()));
+        *separate = Arc::downgrade(&client);
+        client
+    }
+
+    async fn run_stream(self: Arc<Self>, wanted: mpsc::Receiver<Renewal>) {
+        let _turn = self.streams.acquire().await;
+        if !wanted.is_closed() {
+            let client = self.separate_client();
+            run_streams(Client::clone(&client), Caller::default(), wanted).await;
+        }
+    }
+}
+
+/// The stream of one client for its late renewals. It is open only while one of them waits.
+pub struct Bypass {
+    all: Arc<Bypasses>,
     stream: Mutex<Option<mpsc::WeakSender<Renewal>>>,
 }
 
 impl Bypass {
     /// Creates one that is not open.
-    pub fn new(client: Client) -> Self {
+    pub fn new(all: Arc<Bypasses>) -> Self {
         let stream = Mutex::default();
-        Bypass { client, stream }
+        Bypass { all, stream }
     }
 
     /// Waits until a renewal is late, and repeats it. A refusal returns `None`, because the shared stream may still answer.
@@ -172,7 +209,11 @@ impl Bypass {
         let mut stream = self.stream.lock();
         let renewer = match stream.as_ref().and_then(mpsc::WeakSender::upgrade) {
             Some(sender) => Renewer(sender),
-            None => Renewer::start(self.client.clone(), Caller::default()),
+            None => {
+                let (sender, wanted) = mpsc::channel(REQUESTS_MAX);
+                tokio::spawn(Arc::clone(&self.all).run_stream(wanted));
+                Renewer(sender)
+            }
         };
         *stream = Some(renewer.0.downgrade());
         renewer
