@@ -92,8 +92,7 @@ fn a_release_with_tls_and_users_is_restored_from_its_backup_once() {
     wait_for_backup();
 
     // The claim of the backup outlives the release.
-    success(namespace.helm(&format!("uninstall etcd --cascade=foreground {WAIT}")));
-    success(namespace.kubectl("delete persistentvolumeclaims data-etcd-0 data-etcd-1 data-etcd-2"));
+    success(namespace.helm("uninstall etcd && kubectl delete pvc -l app=etcd"));
     namespace.create_secret(
         "own",
         json!({

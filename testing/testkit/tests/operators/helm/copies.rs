@@ -71,7 +71,7 @@ fn a_restored_namespace_is_a_cluster_of_its_own() {
             .until("etcd-0", "etcdctl member list")
             .contains(&copy.name)
     );
-    success(production.helm("uninstall etcd --wait"));
+    success(production.helm("uninstall etcd"));
     success(copy.helm(&format!(
         "upgrade etcd CHART --reuse-values --set=image.tag=next --force-conflicts {WAIT}"
     )));
