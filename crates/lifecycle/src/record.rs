@@ -116,6 +116,8 @@ pub struct Standing {
     pub before: ((Term, LogIndex), Vec<u64>),
     /// The end of the log at the latest agreement. The addresses can change again before a move is complete.
     pub agreed_at: Option<(Term, LogIndex)>,
+    /// The last move under which the log was written before the latest agreement.
+    pub earlier_move: Option<u64>,
     /// A digest of each move of all voters in its past. Copies of a cluster differ from that cluster by one.
     pub moves: Vec<u64>,
     /// The peer URLs at which it has run since it last was in its place. The current ones come last.
@@ -138,6 +140,32 @@ impl Standing {
     pub(crate) fn open_digest(&self) -> Option<u64> {
         let is_open = !self.agreed.is_empty() && self.agreed_at.is_some();
         self.moves.last().copied().filter(|_| is_open)
+    }
+
+    /// Records a move of all voters, for a log with this end.
+    pub(crate) fn agree(&mut self, places: Places, digest: Option<u64>, log_end: (Term, LogIndex)) {
+        if self.agreed.is_empty() {
+            self.before = (log_end, self.moves.clone());
+        }
+        self.earlier_move = self.written_move(log_end);
+        (self.agreed, self.agreed_at) = (places, digest.map(|_| log_end));
+        if let Some(digest) = digest {
+            self.set_open_digest(digest);
+        }
+    }
+
+    /// Records the digest of the open move. It comes last, also if an earlier agreement had it.
+    pub(crate) fn set_open_digest(&mut self, digest: u64) {
+        self.moves.retain(|it| *it != digest);
+        remember(&mut self.moves, digest);
+    }
+
+    /// The last move under which a log with this end was written. An agreed move may never begin.
+    pub(crate) fn written_move(&self, log_end: (Term, LogIndex)) -> Option<u64> {
+        match self.agreed.is_empty() || self.agreed_at.is_some_and(|at| log_end > at) {
+            true => self.moves.last().copied(),
+            false => self.earlier_move,
+        }
     }
 
     /// The URLs at which it expects a member.
@@ -189,5 +217,24 @@ pub(crate) fn remember<T: PartialEq>(list: &mut Vec<T>, item: T) {
     if !list.contains(&item) {
         list.push(item);
         list.drain(..list.len().saturating_sub(ITEMS_MAX));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_move_counts_from_its_first_entry_until_a_later_move_has_one() {
+        let end = |index| (Term(2), LogIndex(index));
+        let places = || Places::from([(MemberId(1), Vec::new())]);
+        let mut standing = Standing::default();
+        standing.agree(places(), Some(7), end(10));
+        assert_eq!(standing.written_move(end(10)), None);
+        for digest in [8, 9] {
+            standing.agree(places(), Some(digest), end(11));
+            assert_eq!(standing.written_move(end(11)), Some(7));
+        }
+        assert_eq!(standing.written_move(end(12)), Some(9));
     }
 }

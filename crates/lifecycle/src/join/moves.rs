@@ -74,16 +74,25 @@ impl<'a> Sight<'a> {
             .find(|moves| !moves.is_empty())
     }
 
-    /// Whether two voters have stored different digests for their move, because a voter has got a new instance in between.
-    /// They agree again before they connect, so that all entries of a move are written under one digest.
-    fn has_other_digest(&self, other: &Process<'_>) -> bool {
+    /// The digests that this voter and another one have for their open move. They differ if a voter has got a new instance between
+    /// the two agreements, or if one of the two has missed a promotion.
+    fn digests(&self, other: &Process<'_>) -> Option<(u64, u64)> {
         let voters = &self.own.standing.listing.voters;
         let digest = |it: &Process<'_>| {
             it.standing
                 .open_digest()
                 .filter(|_| voters.contains(&it.id))
         };
-        (digest(&self.own).zip(digest(other))).is_some_and(|(own, its)| own != its)
+        digest(&self.own).zip(digest(other))
+    }
+
+    /// The digest that replaces this member's own. All voters take the largest one before they connect, so that they write under one.
+    pub(crate) fn larger_digest(&self) -> Option<u64> {
+        self.peers()
+            .filter(|it| !self.has_leader && self.is_expected_by(it))
+            .filter_map(|it| self.digests(it))
+            .filter_map(|(own, its)| (its > own).then_some(its))
+            .max()
     }
 
     /// The move of all voters that is possible and needed.
@@ -110,7 +119,7 @@ impl<'a> Sight<'a> {
         if self.has_leader
             || (can_elect && !injected_bug!("quorum-joins-movers"))
             || voters().count() < own.listing.voters.len()
-            || voters().all(|it| self.own.lists(it) && !self.has_other_digest(it))
+            || voters().all(|it| self.own.lists(it))
             || all.iter().all(|it| it.urls != self.own.urls)
         {
             return None;
@@ -159,8 +168,13 @@ impl<'a> Sight<'a> {
             })
     }
 
-    /// Whether a listed process expects this member, and all voters of its agreed move, where they run.
+    /// Whether this member may connect to a listed process during a move.
     pub(crate) fn is_welcomed_by(&self, other: &Process<'_>) -> bool {
+        self.is_expected_by(other) && self.digests(other).is_none_or(|(own, its)| own == its)
+    }
+
+    /// Whether a listed process expects this member, and all voters of its agreed move, where they run.
+    fn is_expected_by(&self, other: &Process<'_>) -> bool {
         let own = &self.own.standing;
         let mut voters = own
             .agreed
@@ -168,7 +182,6 @@ impl<'a> Sight<'a> {
             .filter(|(id, _)| own.listing.voters.contains(id));
         other.is_older()
             || (other.lists(&self.own)
-                && !self.has_other_digest(other)
                 && voters.all(|(id, urls)| other.standing.expects(*id, urls)))
     }
 

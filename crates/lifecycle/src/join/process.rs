@@ -90,10 +90,9 @@ impl<'a> Process<'a> {
     ///
     /// A move writes its first entry only when all voters have stored the same digest.
     pub(super) fn has_run_apart_from(&self, other: &Process<'_>) -> bool {
-        let (own, its) = (&self.standing, &other.standing);
         let log_end = self.running.role().map(|it| it.log_end);
-        let has_written = own.agreed_at.is_some() && log_end > own.agreed_at;
-        !its.has_moves_of(own) && (own.agreed.is_empty() || has_written)
+        let written = self.standing.written_move(log_end.unwrap_or_default());
+        written.is_some_and(|digest| !other.standing.moves.contains(&digest))
     }
 
     /// Whether it expects the other process where that runs.

@@ -192,14 +192,20 @@ impl<'a> Sight<'a> {
     /// The process whose membership this member takes, because its own log cannot tell it where the cluster is.
     pub(crate) fn informant(&self) -> Option<&Process<'a>> {
         let own = &self.own.standing;
-        if !own.agreed.is_empty() {
-            return self.past_agreement();
-        }
         let newer = || {
             self.others
                 .iter()
                 .filter(|it| !self.has_leader && it.standing.listing.index > own.listing.index)
         };
+        if !own.agreed.is_empty() {
+            let has_completed = |it: &&Process<'_>| {
+                it.standing.agreed.is_empty()
+                    && (own.open_digest())
+                        .is_some_and(|open| it.standing.moves.last() == Some(&open))
+                    && self.is_continued_by(it)
+            };
+            return (self.past_agreement()).or_else(|| newer().find(has_completed));
+        }
         // etcd states no index, so it can only name the process to believe.
         let is_named = |other| {
             self.peers()

@@ -88,21 +88,15 @@ impl Machine {
         match sight.proposal().filter(|_| !self.stays_out()) {
             // The agreement records the end of the log, which raft reports only after its first step.
             Some(it) if it.is_agreed && seen.log_end.1 > LogIndex::ZERO => {
-                let standing = &mut self.record.standing;
-                if standing.agreed.is_empty() {
-                    standing.before = (seen.log_end, standing.moves.clone());
-                }
-                (standing.agreed, standing.agreed_at) =
-                    (it.places, it.digest.map(|_| seen.log_end));
-                if let Some(digest) = it.digest {
-                    // The digest of the open move comes last, also if an earlier agreement had it.
-                    standing.moves.retain(|it| *it != digest);
-                    remember(&mut standing.moves, digest);
-                }
+                (self.record.standing).agree(it.places, it.digest, seen.log_end);
                 self.run.welcoming.clear();
             }
             Some(it) => self.run.proposed = it.places,
             None => {}
+        }
+        if let Some(digest) = self.sight(seen, own, answers).larger_digest() {
+            self.record.standing.set_open_digest(digest);
+            self.run.welcoming.clear();
         }
         let sight = self.sight(seen, own, answers);
         for other in sight

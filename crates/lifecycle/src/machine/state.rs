@@ -283,8 +283,9 @@ impl Machine {
 
     /// Whether the member has agreed to a move, and could still forget that.
     pub(super) fn has_unstored_agreement(&self) -> bool {
-        let agreed = &self.record.standing.agreed;
-        !agreed.is_empty() && *agreed != self.stored.standing.agreed
+        let (own, stored) = (&self.record.standing, &self.stored.standing);
+        !own.agreed.is_empty()
+            && (own.agreed != stored.agreed || own.open_digest() != stored.open_digest())
     }
 
     /// What a running member says about itself.
@@ -293,8 +294,11 @@ impl Machine {
         if let Some(joiner) = &mut joiner {
             let standing = joiner.standing.insert(self.standing(seen));
             if self.has_unstored_agreement() {
-                joiner.proposed =
-                    std::mem::replace(&mut standing.agreed, self.stored.standing.agreed.clone());
+                let stored = &self.stored.standing;
+                joiner.proposed = std::mem::replace(&mut standing.agreed, stored.agreed.clone());
+                standing.moves.clone_from(&stored.moves);
+                (standing.agreed_at, standing.earlier_move) =
+                    (stored.agreed_at, stored.earlier_move);
             }
         }
         Running {

@@ -2,8 +2,6 @@
 
 use std::path::Path;
 
-use ferrite_datadir::disk::Disk;
-use ferrite_datadir::{orders_file, record_file};
 use ferrite_testkit::ServerKind::{Ferrite, Ferrite03};
 use ferrite_testkit::{
     Cluster, NameServer, Outcome, WAIT_TIMEOUT, put_until_accepted, run, run_ferrite, wait_until,
@@ -22,7 +20,7 @@ pub(super) fn copy(from: &Path, to: &Path) {
 }
 
 /// Stops the three voters, and copies their disks to the next three machines.
-fn copy_voters(cluster: &Cluster) {
+pub(super) fn copy_voters(cluster: &Cluster) {
     kill(cluster, &[0, 1, 2]);
     (0..3).for_each(|at| {
         copy(
@@ -435,38 +433,6 @@ async fn a_voter_that_moves_first_to_an_address_of_a_running_drill_waits_for_its
     kill(&cluster, &[4, 5]);
     (1..3).for_each(|at| start_at(&cluster, at, urls[at], &[]));
     serve(&cluster, &[0, 1, 2], "production", "drill").await;
-}
-
-#[tokio::test]
-async fn voters_with_different_digests_for_their_move_agree_again_before_they_write() {
-    let _shared = beside_others().await;
-    let cluster = three_voters(machines(6)).await;
-    let folder = |at| cluster.member(at).data_dir().join("member");
-    let record = |at| orders_file::peek(&folder(at)).expect("a record");
-    wait_until("all have recorded three voters", async || {
-        (0..3).all(|at| record(at).standing.listing.voters.len() == 3)
-    })
-    .await;
-    copy_voters(&cluster);
-    let places = [3, 4, 5].map(|at| {
-        let id = record(at).owner.expect("an owner").member_id;
-        (id, vec![cluster.member(at).peer_url().to_owned()])
-    });
-    // These records remain if a voter runs at another address after the first one has stored the move.
-    for (at, digest) in [(3, 1), (4, 2), (5, 2)] {
-        let mut record = record(at);
-        record.standing.agreed = places.clone().into();
-        record.standing.agreed_at = Some(Default::default());
-        record.standing.moves = vec![digest];
-        record_file::write(&Disk::real(), &folder(at).join("orders"), &record, true)
-            .expect("the record is written");
-    }
-    start(&cluster, &[3, 4, 5], &[]);
-    put_until_accepted(&cluster.client(3), "key").await;
-    kill(&cluster, &[3, 4, 5]);
-    let digests = [3, 4, 5].map(|at| record(at).standing.moves.pop());
-    let is_new_and_common = |it: &Option<u64>| *it > Some(2) && *it == digests[0];
-    assert!(digests.iter().all(is_new_and_common), "{digests:?}");
 }
 
 #[tokio::test]

@@ -1,0 +1,82 @@
+//! Members that were killed during a move of all voters. Those moments are short, so the tests write the records that they leave.
+
+use ferrite_datadir::disk::Disk;
+use ferrite_datadir::{orders_file, record_file};
+use ferrite_lifecycle::record::{Record, Standing};
+use ferrite_testkit::{Cluster, calls, put_until_accepted, requests, wait_until};
+
+use super::by_join::{machines, new_url, start, start_at, three_voters};
+use super::by_join_beside_copies::{copy_voters, kill};
+use crate::beside_others;
+
+const MOVED: [usize; 3] = [3, 4, 5];
+
+fn record(cluster: &Cluster, at: usize) -> Record {
+    orders_file::peek(&cluster.member(at).data_dir().join("member")).expect("a record")
+}
+
+async fn await_standing(cluster: &Cluster, members: &[usize], holds: impl Fn(Standing) -> bool) {
+    wait_until("the members have stored that", async || {
+        (members.iter()).all(|at| holds(record(cluster, *at).standing))
+    })
+    .await;
+}
+
+/// Returns three stopped voters, with their disks on the machines [`MOVED`].
+async fn moved_voters() -> Cluster {
+    let cluster = three_voters(machines(6)).await;
+    await_standing(&cluster, &[0, 1, 2], |it| it.listing.voters.len() == 3).await;
+    copy_voters(&cluster);
+    cluster
+}
+
+/// Records in a stopped member that it has agreed to the move, with this digest.
+fn open_move(cluster: &Cluster, at: usize, digest: u64) {
+    let places = MOVED.map(|at| {
+        let id = record(cluster, at).owner.expect("an owner").member_id;
+        (id, vec![cluster.member(at).peer_url().to_owned()])
+    });
+    let mut record = record(cluster, at);
+    record.standing.agreed = places.into();
+    record.standing.agreed_at = Some(Default::default());
+    record.standing.moves = vec![digest];
+    let path = cluster.member(at).data_dir().join("member/orders");
+    record_file::write(&Disk::real(), &path, &record, true).expect("the record is written");
+}
+
+#[tokio::test]
+async fn voters_with_different_digests_take_the_largest_without_a_leader() {
+    let _shared = beside_others().await;
+    let cluster = moved_voters().await;
+    (MOVED.into_iter()).for_each(|at| open_move(&cluster, at, at as u64));
+    start(&cluster, &[3, 4], &[]);
+    await_standing(&cluster, &[3], |it| it.moves.last() == Some(&4)).await;
+    start(&cluster, &[5], &[]);
+    put_until_accepted(&cluster.client(3), "key").await;
+    kill(&cluster, &MOVED);
+    let digests = MOVED.map(|at| record(&cluster, at).standing.moves.pop());
+    assert_eq!(digests, [Some(5); 3]);
+}
+
+#[tokio::test]
+async fn a_voter_that_has_missed_the_end_of_a_move_learns_the_membership_without_a_leader() {
+    let _shared = beside_others().await;
+    let cluster = moved_voters().await;
+    let flags = ["--strict-reconfig-check=false"];
+    start(&cluster, &MOVED, &flags);
+    await_standing(&cluster, &MOVED, |it| {
+        it.agreed.is_empty() && !it.moves.is_empty()
+    })
+    .await;
+    kill(&cluster, &[5]);
+    open_move(&cluster, 5, record(&cluster, 5).standing.moves[0]);
+    put_until_accepted(&cluster.client(3), "key").await;
+    calls::add_member(&cluster.client(3), requests::add_learner(new_url())).await;
+    await_standing(&cluster, &[3], |it| it.listing.places.len() == 4).await;
+    kill(&cluster, &[3, 4]);
+    start_at(&cluster, 3, cluster.member(0).peer_url(), &[]);
+    start_at(&cluster, 5, cluster.member(2).peer_url(), &[]);
+    await_standing(&cluster, &[5], |it| it.listing.places.len() == 4).await;
+    start_at(&cluster, 4, cluster.member(1).peer_url(), &[]);
+    put_until_accepted(&cluster.client(5), "later").await;
+}
