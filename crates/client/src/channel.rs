@@ -173,23 +173,6 @@ impl Channel {
         Ok(())
     }
 
-    /// Creates a channel with the same configuration and endpoints, and with connections of its own.
-    pub(crate) fn separate(&self) -> Self {
-        let slots = self.shared.slots();
-        let slots = slots.iter().map(|it| Subchannel::new(it.endpoint.clone()));
-        let separate = Self {
-            shared: Arc::new(Shared {
-                config: self.shared.config.clone(),
-                slots: RwLock::new(slots.collect()),
-                next: AtomicUsize::new(0),
-                token: RwLock::default(),
-                credentials: RwLock::default(),
-            }),
-        };
-        separate.share_login(self);
-        separate
-    }
-
     /// Returns why each endpoint could not be connected. Empty if one is connected.
     #[must_use]
     pub fn connect_errors(&self) -> Vec<ConnectError> {

@@ -123,14 +123,6 @@ impl Client {
         Ok(client)
     }
 
-    /// Creates a client with this client's settings, token and current endpoints, and with connections of its own.
-    #[must_use]
-    pub fn separate(&self) -> Self {
-        Self {
-            channel: self.channel.separate(),
-        }
-    }
-
     /// Fetches a token with a user name and a password. Later calls send it.
     ///
     /// # Errors

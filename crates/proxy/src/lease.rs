@@ -1,7 +1,5 @@
 //! The Lease service.
 
-use std::sync::Arc;
-
 use ferrite_client::{Client, pb};
 use ferrite_proto::etcdserverpb::lease_server::Lease;
 use tokio::sync::mpsc;
@@ -11,7 +9,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::call::{Caller, strip_status};
 use crate::leader::{LeaderMonitor, no_leader};
 use crate::namespace::Namespace;
-use crate::renewer::{Bypass, Bypasses, KeepAliveResult, Renewer};
+use crate::renewer::{KeepAliveResult, Renewer};
 
 /// Maximum number of responses queued for a client.
 const ANSWERS_MAX: usize = 256;
@@ -24,7 +22,6 @@ pub struct LeaseService {
     leader: LeaderMonitor,
     /// For all clients without a token.
     renewer: Renewer,
-    bypasses: Arc<Bypasses>,
 }
 
 impl LeaseService {
@@ -33,7 +30,6 @@ impl LeaseService {
     pub fn new(client: Client, namespace: Namespace, leader: LeaderMonitor) -> Self {
         LeaseService {
             renewer: Renewer::start(client.clone(), Caller::default()),
-            bypasses: Arc::new(Bypasses::new(client.clone())),
             client,
             namespace,
             leader,
@@ -73,9 +69,7 @@ impl Lease for LeaseService {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let mut required = self.leader.require(request.metadata()).await?;
         let caller = Caller::of(request.metadata());
-        let is_shared = caller.token().is_empty();
-        let bypass = is_shared.then(|| Bypass::new(Arc::clone(&self.bypasses)));
-        let renewer = match is_shared {
+        let renewer = match caller.token().is_empty() {
             true => self.renewer.clone(),
             false => Renewer::start(self.client.clone(), caller.without_timeout()),
         };
@@ -83,7 +77,7 @@ impl Lease for LeaseService {
         let (answers, answered) = mpsc::channel(ANSWERS_MAX);
         tokio::spawn(async move {
             tokio::select! {
-                () = renewer.serve(requests, &answers, bypass.as_ref()) => {}
+                () = renewer.serve(requests, &answers) => {}
                 () = required.lost() => drop(answers.send(Err(no_leader())).await),
                 () = answers.closed() => {}
             }

@@ -4,18 +4,14 @@
 //! that arrive meanwhile share the next request: the response to an earlier one says nothing about them. A broken stream is opened
 //! again and its requests are repeated, which is harmless for renewals.
 //!
-//! A member answers the requests of a stream in order, so one slow renewal holds up all later ones. A client whose renewal is late
-//! therefore repeats it on a stream of its own, and takes the first response.
+//! A silent stream gets the waiting requests too. Ferrite executes them while one slow renewal holds up the responses.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use ferrite_client::{Client, Code, pb};
-use futures_util::StreamExt as _;
-use parking_lot::Mutex;
-use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
+use tokio::sync::{mpsc, oneshot};
+use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Status, Streaming};
 
 use crate::call::{Caller, strip_status};
@@ -28,10 +24,9 @@ const IN_FLIGHT_MAX: usize = 4_096;
 const REQUESTS_MAX: usize = 1024;
 /// Delay before a stream is opened again.
 const PAUSE: Duration = Duration::from_millis(100);
-/// The time after which a renewal is late. Go's client repeats a renewal as often.
-const LATE: Duration = Duration::from_millis(500);
-/// Maximum number of streams for late renewals. After a pause of the member, the renewals of all clients are late.
-const BYPASSES_MAX: usize = 256;
+
+/// Silence after which the waiting requests are sent. Go's client repeats a renewal as often.
+const SILENCE: Duration = Duration::from_millis(500);
 
 /// The response to one renewal.
 pub type KeepAliveResult = Result<pb::LeaseKeepAliveResponse, Status>;
@@ -46,10 +41,20 @@ struct Renewal {
 /// The renewals of a lease that has a request in flight.
 #[derive(Default)]
 struct Waiting {
-    /// These get the response to that request.
-    current: Vec<Reply>,
-    /// These have arrived after it was sent.
+    /// For each request in flight, those that get its response.
+    sent: VecDeque<Vec<Reply>>,
+    /// These have arrived after the last request was sent.
     next: Vec<Reply>,
+}
+
+impl Waiting {
+    /// Combines the next renewals. Returns whether there are any, which then need a request.
+    fn send_next(&mut self) -> bool {
+        let has_next = !self.next.is_empty();
+        self.sent
+            .extend(has_next.then(|| std::mem::take(&mut self.next)));
+        has_next
+    }
 }
 
 /// The renewals without a response, by lease.
@@ -60,30 +65,33 @@ impl Unanswered {
     /// Adds a renewal. Returns its lease if that needs a request.
     fn add(&mut self, Renewal { lease, reply }: Renewal) -> Option<i64> {
         let waiting = self.0.entry(lease).or_default();
-        let is_first = waiting.current.is_empty();
-        match is_first {
-            true => waiting.current.push(reply),
-            false => waiting.next.push(reply),
-        }
-        is_first.then_some(lease)
+        waiting.next.push(reply);
+        (waiting.sent.is_empty() && waiting.send_next()).then_some(lease)
     }
 
     /// Passes a response on. Returns its lease if that needs another request.
     fn answer(&mut self, response: pb::LeaseKeepAliveResponse) -> Option<i64> {
-        let Waiting { current, next } = self.0.remove(&response.id)?;
-        for reply in current {
+        let waiting = self.0.get_mut(&response.id)?;
+        for reply in waiting.sent.pop_front()? {
             let _gone = reply.send(Ok(response));
         }
-        if next.is_empty() {
-            return None;
+        let asks = waiting.sent.is_empty() && waiting.send_next();
+        if waiting.sent.is_empty() {
+            self.0.remove(&response.id);
         }
-        self.0.entry(response.id).or_default().current = next;
-        Some(response.id)
+        asks.then_some(response.id)
+    }
+
+    /// Returns the leases that need a further request on a silent stream.
+    fn overdue(&mut self) -> impl Iterator<Item = i64> {
+        self.0
+            .iter_mut()
+            .filter_map(|(id, it)| it.send_next().then_some(*id))
     }
 
     fn refuse(&mut self, status: &Status) {
         for (_, waiting) in self.0.drain() {
-            for reply in waiting.current.into_iter().chain(waiting.next) {
+            for reply in waiting.sent.into_iter().flatten().chain(waiting.next) {
                 let _gone = reply.send(Err(strip_status(status)));
             }
         }
@@ -92,9 +100,9 @@ impl Unanswered {
     /// Prepares for a new stream, whose first requests serve all clients that still wait.
     fn restart(&mut self) {
         self.0.retain(|_, waiting| {
-            waiting.current.append(&mut waiting.next);
-            waiting.current.retain(|reply| !reply.is_closed());
-            !waiting.current.is_empty()
+            waiting.next.extend(waiting.sent.drain(..).flatten());
+            waiting.next.retain(|reply| !reply.is_closed());
+            waiting.send_next()
         });
     }
 }
@@ -111,112 +119,30 @@ impl Renewer {
         Renewer(sender)
     }
 
-    /// Queues a renewal. The receiver fails if the proxy is stopping.
-    async fn ask(&self, lease: i64) -> oneshot::Receiver<KeepAliveResult> {
-        let (reply, receiver) = oneshot::channel();
-        let _stopping = self.0.send(Renewal { lease, reply }).await;
-        receiver
-    }
-
-    /// Answers the requests of one client in order, until it has closed its side of the stream and has all responses. A client that
-    /// shares this stream needs a `bypass`.
+    /// Answers the requests of one client in order, until it has closed its side of the stream and has all responses.
     pub async fn serve(
         &self,
         mut requests: Streaming<pb::LeaseKeepAliveRequest>,
         answers: &mpsc::Sender<KeepAliveResult>,
-        bypass: Option<&Bypass>,
     ) {
-        let (order, in_flight) = mpsc::channel(IN_FLIGHT_MAX / 2);
+        let (order, mut in_flight) = mpsc::channel(IN_FLIGHT_MAX);
         let ask = async move {
-            while let Ok(Some(pb::LeaseKeepAliveRequest { id: lease })) = requests.message().await
-                && order.send((lease, self.ask(lease).await)).await.is_ok()
-            {}
-        };
-        let first_response = move |(lease, receiver)| async move {
-            tokio::select! {
-                biased;
-                response = receiver => response,
-                Some(response) = async { bypass?.repeat_late(lease).await } => Ok(Ok(response)),
+            while let Ok(Some(pb::LeaseKeepAliveRequest { id: lease })) = requests.message().await {
+                let (reply, receiver) = oneshot::channel();
+                if order.send(receiver).await.is_err()
+                    || self.0.send(Renewal { lease, reply }).await.is_err()
+                {
+                    return;
+                }
             }
         };
-        let responses = ReceiverStream::new(in_flight).map(first_response);
-        let mut responses = responses.buffered(IN_FLIGHT_MAX / 2);
         let answer = async move {
-            while let Some(Ok(answer)) = responses.next().await
+            while let Some(receiver) = in_flight.recv().await
+                && let Ok(answer) = receiver.await
                 && answers.send(answer).await.is_ok()
             {}
         };
         tokio::join!(ask, answer);
-    }
-}
-
-/// Opens the streams for late renewals. They have connections of their own, so that a member's limit of streams holds up no other call.
-pub struct Bypasses {
-    client: Client,
-    /// Exists while one of the streams does. The next one gets the endpoints of that time.
-    separate: Mutex<Weak<Client>>,
-    streams: Semaphore,
-}
-
-impl Bypasses {
-    /// Connects to the members of this client when a renewal is late.
-    pub fn new(client: Client) -> Self {
-        Bypasses {
-            client,
-            separate: Mutex::default(),
-            streams: Semaphore::new(BYPASSES_MAX),
-        }
-    }
-
-    fn separate_client(&self) -> Arc<Client> {
-        let mut separate = self.separate.lock();
-        let client = (separate.upgrade()).unwrap_or_else(|| Arc::new(self.client.separate()));
-        *separate = Arc::downgrade(&client);
-        client
-    }
-
-    async fn run_stream(self: Arc<Self>, wanted: mpsc::Receiver<Renewal>) {
-        let _turn = self.streams.acquire().await;
-        if !wanted.is_closed() {
-            let client = self.separate_client();
-            run_streams(Client::clone(&client), Caller::default(), wanted).await;
-        }
-    }
-}
-
-/// The stream of one client for its late renewals. It is open only while one of them waits.
-pub struct Bypass {
-    all: Arc<Bypasses>,
-    stream: Mutex<Option<mpsc::WeakSender<Renewal>>>,
-}
-
-impl Bypass {
-    /// Creates one that is not open.
-    pub fn new(all: Arc<Bypasses>) -> Self {
-        let stream = Mutex::default();
-        Bypass { all, stream }
-    }
-
-    /// Waits until a renewal is late, and repeats it. A refusal returns `None`, because the shared stream may still answer.
-    async fn repeat_late(&self, lease: i64) -> Option<pb::LeaseKeepAliveResponse> {
-        tokio::time::sleep(LATE).await;
-        let renewer = self.open();
-        let response = renewer.ask(lease).await.await;
-        response.ok()?.ok()
-    }
-
-    fn open(&self) -> Renewer {
-        let mut stream = self.stream.lock();
-        let renewer = match stream.as_ref().and_then(mpsc::WeakSender::upgrade) {
-            Some(sender) => Renewer(sender),
-            None => {
-                let (sender, wanted) = mpsc::channel(REQUESTS_MAX);
-                tokio::spawn(Arc::clone(&self.all).run_stream(wanted));
-                Renewer(sender)
-            }
-        };
-        *stream = Some(renewer.0.downgrade());
-        renewer
     }
 }
 
@@ -248,7 +174,7 @@ async fn forward(
     wanted: &mut mpsc::Receiver<Renewal>,
     unanswered: &mut Unanswered,
 ) -> Result<(), Status> {
-    // It holds at most one request for each lease in `unanswered`.
+    // It holds at most one request for each renewal in `unanswered`.
     let (requests, queued) = mpsc::unbounded_channel();
     // If the stream has ended, its responses tell why.
     let ask = |id| _ = requests.send(pb::LeaseKeepAliveRequest { id });
@@ -257,13 +183,22 @@ async fn forward(
     // A member that is cut off then ends the stream, and the next one goes to another member before the leases expire.
     require_leader(&mut stream);
     let mut responses = client.lease().lease_keep_alive(stream).await?.into_inner();
+    let mut silence = tokio::time::interval(SILENCE);
+    silence.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let lease = tokio::select! {
             biased;
             response = responses.message() => match response? {
-                Some(response) => unanswered.answer(response),
+                Some(response) => {
+                    silence.reset();
+                    unanswered.answer(response)
+                }
                 None => return Err(Status::unavailable("the member ended the stream")),
             },
+            _ = silence.tick(), if !unanswered.0.is_empty() => {
+                unanswered.overdue().for_each(ask);
+                None
+            }
             renewal = wanted.recv() => match renewal {
                 Some(renewal) => unanswered.add(renewal),
                 None => return Ok(()),
@@ -296,5 +231,33 @@ mod tests {
             .each_mut()
             .map(|it| it.try_recv().expect("a reply").expect("a response").ttl);
         assert_eq!(ttls, [60, 0, 0]);
+    }
+
+    #[test]
+    fn a_renewal_on_a_silent_stream_gets_its_own_request_and_response() {
+        let mut unanswered = Unanswered::default();
+        let clients = [(60, 0), (0, 1)].map(|(ttl, overdue)| {
+            let (reply, receiver) = oneshot::channel();
+            unanswered.add(Renewal { lease: 7, reply });
+            assert_eq!(unanswered.overdue().count(), overdue);
+            (ttl, receiver)
+        });
+        for (ttl, mut receiver) in clients {
+            let response = pb::LeaseKeepAliveResponse {
+                id: 7,
+                ttl,
+                header: None,
+            };
+            assert_eq!(unanswered.answer(response), None);
+            assert_eq!(
+                receiver
+                    .try_recv()
+                    .expect("a reply")
+                    .expect("a response")
+                    .ttl,
+                ttl
+            );
+        }
+        assert!(unanswered.0.is_empty());
     }
 }

@@ -21,7 +21,7 @@ const TTL: i64 = 600;
 const FOR_EVER: &str = r#"sleep("600s")"#;
 
 /// Returns three members, the leader and a follower.
-pub async fn three_members() -> (Cluster, usize, usize) {
+pub(super) async fn three_members() -> (Cluster, usize, usize) {
     let builder = Cluster::builder().members(3).partitionable();
     let builder = builder.election_ms(STABLE_ELECTION_MS).extra_args(&[CHEAP]);
     let cluster = builder.variable("GOFAIL_HTTP", "127.0.0.1:0").start().await;

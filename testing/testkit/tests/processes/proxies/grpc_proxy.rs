@@ -16,7 +16,6 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status, Streaming};
 
-use crate::api::slow_apply::{before_entries, renew, three_members};
 use crate::{beside_others, get, http_get, put};
 use ServerKind::{Etcd, Ferrite};
 
@@ -684,43 +683,11 @@ async fn fifty_keepalive_clients_share_one_upstream_stream() {
         lives.sort_unstable();
         assert_eq!(lives, [(7, 60), (7, 60), (8, 0)]);
     }
-    await_renewal_streams(endpoint, 1).await;
-}
-
-/// Waits until a member has this many open streams of renewals.
-async fn await_renewal_streams(endpoint: &str, count: u64) {
-    wait_until("the member has these streams", async || {
-        let page = http_get(endpoint, "/metrics").await;
-        let sum = |name: &str| -> u64 {
-            (page.lines())
-                .filter(|line| line.starts_with(name) && line.contains("LeaseKeepAlive"))
-                .filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok())
-                .sum()
-        };
-        sum("grpc_server_started_total") == sum("grpc_server_handled_total") + count
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_renewal_that_waits_does_not_hold_up_that_of_another_client() {
-    let _turn = beside_others().await;
-    let dir = tempfile::tempdir().expect("a folder");
-    let (cluster, leader, follower) = three_members().await;
-    let endpoint = cluster.member(leader).endpoint();
-    let proxy = Proxy::start(Ferrite, &dir, &[endpoint], &[]).await;
-    let (client, other) = (proxy.client(), proxy.client());
-    calls::grant(&client, 7, 600).await;
-    // The leader answers for the second lease only when it has applied its grant.
-    before_entries(&cluster, leader, r#"sleep("600s")"#).await;
-    calls::grant(&cluster.client(follower), 8, 600).await;
-    let waiting = tokio::spawn(async move { renew(&other, 8).await });
-    await_renewal_streams(endpoint, 2).await;
-    let renewed = tokio::time::timeout(WAIT_TIMEOUT, renew(&client, 7)).await;
-    assert_eq!(renewed.expect("a response").ok(), Some(600));
-    // The shared stream and that of the waiting client remain.
-    await_renewal_streams(endpoint, 2).await;
-    assert!(!waiting.is_finished());
+    let page = http_get(endpoint, "/metrics").await;
+    let line = page.lines().find(|line| {
+        line.starts_with("grpc_server_started_total") && line.contains("LeaseKeepAlive")
+    });
+    assert!(line.is_some_and(|line| line.ends_with(" 1")), "{line:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -732,7 +699,7 @@ async fn renewals_leave_a_member_that_is_cut_off() {
     let proxy = Proxy::start(Ferrite, &dir, &endpoints, &[]).await;
     let client = proxy.client();
     calls::grant(&client, 7, 600).await;
-    let renewed = async || renew(&client, 7).await.ok();
+    let renewed = async || crate::api::slow_apply::renew(&client, 7).await.ok();
     assert_eq!(renewed().await, Some(600));
     let page = async |index: usize| http_get(endpoints[index], "/metrics").await;
     let count = |page: &str, name: &str| {
