@@ -74,16 +74,12 @@ impl<'a> Sight<'a> {
             .find(|moves| !moves.is_empty())
     }
 
-    /// The digests that this voter and another one have for their open move. They differ if a voter has got a new instance between
+    /// The digests that this member and a voter have for their open move. They differ if a voter has got a new instance between
     /// the two agreements, or if one of the two has missed a promotion.
     fn digests(&self, other: &Process<'_>) -> Option<(u64, u64)> {
-        let voters = &self.own.standing.listing.voters;
-        let digest = |it: &Process<'_>| {
-            it.standing
-                .open_digest()
-                .filter(|_| voters.contains(&it.id))
-        };
-        digest(&self.own).zip(digest(other))
+        let own = &self.own.standing;
+        let both = own.open_digest().zip(other.standing.open_digest());
+        both.filter(|_| own.listing.voters.contains(&other.id))
     }
 
     /// The digest that replaces this member's own. All voters take the largest one before they connect, so that they write under one.

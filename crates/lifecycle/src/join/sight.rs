@@ -192,20 +192,16 @@ impl<'a> Sight<'a> {
     /// The process whose membership this member takes, because its own log cannot tell it where the cluster is.
     pub(crate) fn informant(&self) -> Option<&Process<'a>> {
         let own = &self.own.standing;
+        let is_open = !own.agreed.is_empty();
+        // Without a digest, nothing shows whether a process has taken part in the agreed move.
+        if is_open && (self.past_agreement().is_some() || own.open_digest().is_none()) {
+            return self.past_agreement();
+        }
         let newer = || {
             self.others
                 .iter()
                 .filter(|it| !self.has_leader && it.standing.listing.index > own.listing.index)
         };
-        if !own.agreed.is_empty() {
-            let has_completed = |it: &&Process<'_>| {
-                it.standing.agreed.is_empty()
-                    && (own.open_digest())
-                        .is_some_and(|open| it.standing.moves.last() == Some(&open))
-                    && self.is_continued_by(it)
-            };
-            return (self.past_agreement()).or_else(|| newer().find(has_completed));
-        }
         // etcd states no index, so it can only name the process to believe.
         let is_named = |other| {
             self.peers()
@@ -213,7 +209,8 @@ impl<'a> Sight<'a> {
         };
         let is_lost = !self.has_own_cluster();
         // Each voter takes part in a move of all voters. So a move that this one lacks has brought a copy of it to its new address.
-        let is_moved_voter = self.own.is_misplaced() && own.listing.voters.contains(&self.own.id);
+        let is_moved_voter =
+            (is_open || self.own.is_misplaced()) && own.listing.voters.contains(&self.own.id);
         let is_drill = |it: &Process<'_>| is_moved_voter && it.has_run_apart_from(&self.own);
         let follows = |it| {
             (self.own.lists(it) || is_named(it) || (is_lost && !is_drill(it)))
@@ -226,7 +223,8 @@ impl<'a> Sight<'a> {
                     && it.standing.agreed.is_empty()
                     && it.standing.place(self.own.id) == place
             };
-            place.is_some()
+            !is_open
+                && place.is_some()
                 && agrees(other)
                 && !own
                     .listing

@@ -73,9 +73,10 @@ impl Machine {
                 self.note_listing(its.listing.clone());
             }
             // Only a move that is still agreed may never have begun. Any other one stays in the past of this log.
-            let was_agreed = !std::mem::take(&mut self.record.standing.agreed).is_empty();
-            if its.agreed.is_empty() && (was_agreed || its.has_moves_of(&self.record.standing)) {
-                self.record.standing.moves.clone_from(&its.moves);
+            let own = &mut self.record.standing;
+            if its.agreed.is_empty() && (!own.agreed.is_empty() || its.has_moves_of(own)) {
+                own.agreed.clear();
+                own.moves.clone_from(&its.moves);
             }
         }
         let sight = self.sight(seen, own, answers);

@@ -74,6 +74,8 @@ async fn a_voter_that_has_missed_the_end_of_a_move_learns_the_membership_without
     calls::add_member(&cluster.client(3), requests::add_learner(new_url())).await;
     await_standing(&cluster, &[3], |it| it.listing.places.len() == 4).await;
     kill(&cluster, &[3, 4]);
+    // The member with the newer membership has not recorded the end of the move either.
+    open_move(&cluster, 3, record(&cluster, 3).standing.moves[0]);
     start_at(&cluster, 3, cluster.member(0).peer_url(), &[]);
     start_at(&cluster, 5, cluster.member(2).peer_url(), &[]);
     await_standing(&cluster, &[5], |it| it.listing.places.len() == 4).await;
