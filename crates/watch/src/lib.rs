@@ -18,6 +18,7 @@ pub mod matcher;
 mod progress;
 mod queue;
 pub mod registry;
+mod scan;
 mod slab;
 
 pub use batch::{Batch, Filters, Selection};

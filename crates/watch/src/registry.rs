@@ -18,6 +18,7 @@ use crate::key_range::KeyRange;
 use crate::matcher::Matcher;
 use crate::progress::StreamProgress;
 use crate::queue::{Delivery, Queued, Totals};
+use crate::scan::Scan;
 use crate::slab::Slab;
 
 /// Most watchers that read one batch of history together.
@@ -281,6 +282,7 @@ struct Stream {
     queued_bytes: usize,
     /// Watchers that are behind, sorted by the revision that they read next.
     behind: BTreeSet<(i64, u32)>,
+    scan: Scan,
     compacted: usize,
     /// Watchers with progress notifications. True if nothing was sent to them since the last tick.
     notices: BTreeMap<i64, bool>,
@@ -913,13 +915,20 @@ impl Registry {
         stream.watchers.values().filter_map(lag).collect()
     }
 
-    /// Selects the watchers that are furthest behind and whose queued events are all sent.
+    /// Selects the watchers that read the next page of history.
     fn plan(&self, id: StreamId) -> Option<CatchUp> {
+        let resumed = self.streams.get(id.0)?.scan.resumes_at();
+        (resumed.and_then(|revision| self.plan_from(id, revision)))
+            .or_else(|| self.plan_from(id, i64::MIN))
+    }
+
+    /// Selects the watchers from this revision on that are furthest behind, and whose queued events are all sent.
+    fn plan_from(&self, id: StreamId, revision: i64) -> Option<CatchUp> {
         let stream = self.streams.get(id.0)?;
         let mut readers = BTreeMap::new();
         let mut matcher = Matcher::default();
         let mut from = None;
-        for (next, number) in &stream.behind {
+        for (next, number) in stream.behind.range((revision, 0)..) {
             let Some(watcher) = self.watchers.get(*number) else {
                 continue;
             };
@@ -957,6 +966,10 @@ impl Registry {
             mut selections,
             next,
         } = slice;
+        if let Some(stream) = self.streams.get_mut(plan.stream.0) {
+            let foremost = stream.behind.last().map(|(next, _)| *next);
+            stream.scan.note_page(plan.from..next, foremost);
+        }
         let mut deliveries = Vec::new();
         for (number, reader) in plan.readers {
             let Some((watcher, stream)) = self.reader(plan.stream, number, &reader) else {

@@ -465,3 +465,22 @@ fn more_watchers_than_fit_into_the_queue_are_notified_in_turn() {
     }
     assert_eq!(notified.len(), 6_000);
 }
+
+#[test]
+fn new_watchers_of_old_history_do_not_hold_up_earlier_ones() {
+    let mut registry = Registry::new(Limits::default(), 100);
+    let stream = registry.open();
+    registry.create(stream, &create("old", 1), 100).unwrap();
+    registry.create(stream, &create("near", 100), 100).unwrap();
+    // The history has ten pages, and a new watcher arrives after each page.
+    for _ in 0..20 {
+        let Work::CatchUp(plan) = registry.take(stream, Allowance::default()) else {
+            panic!("behind");
+        };
+        let next = (plan.from() + 10).min(101);
+        registry.deliver_history(plan.into_page(Vec::new(), next));
+        registry.create(stream, &create("new", 1), 100).unwrap();
+    }
+    let lags = registry.lags(stream);
+    assert_eq!((lags[0].revisions, lags[1].revisions), (0, 0));
+}
