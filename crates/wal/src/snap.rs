@@ -167,10 +167,16 @@ impl SnapDir {
     pub fn remove_orphans(&self) -> Result<Vec<String>, Error> {
         let mut names = self.fs.list(&self.dir).map_err(io("list", &self.dir))?;
         names.retain(|name| name.starts_with("tmp") || name.starts_with("db.tmp"));
-        for name in &names {
-            self.remove(name)?;
+        let mut removed = Vec::new();
+        for name in names {
+            match self.remove(&name) {
+                Ok(()) => removed.push(name),
+                // No crash leaves a directory, so it is the operator's.
+                Err(_) if self.fs.list(&self.dir.join(&name)).is_ok() => {}
+                Err(error) => return Err(error),
+            }
         }
-        Ok(names)
+        Ok(removed)
     }
 
     /// Removes all received databases, and the `.snap` files beyond the index that the database has `applied`, durably. No

@@ -180,3 +180,12 @@ fn a_crash_leaves_the_whole_file_or_none() {
     }
     assert!(kept > 20, "only {kept} kept");
 }
+
+#[test]
+fn a_directory_with_the_name_of_an_orphan_stays() {
+    let folder = tempfile::tempdir().expect("a directory");
+    std::fs::create_dir(folder.path().join("tmp")).expect("a directory");
+    std::fs::write(folder.path().join("tmp1"), "x").expect("a file");
+    let snaps = SnapDir::new(Arc::new(ferrite_wal::fs::RealFs), folder.path());
+    assert_eq!(snaps.remove_orphans().expect("removes"), ["tmp1"]);
+}
