@@ -211,7 +211,11 @@ impl<'a> Sight<'a> {
         // Each voter takes part in a move of all voters. So a move that this one lacks has brought a copy of it to its new address.
         let is_moved_voter =
             (is_open || self.own.is_misplaced()) && own.listing.voters.contains(&self.own.id);
-        let is_drill = |it: &Process<'_>| is_moved_voter && it.has_run_apart_from(&self.own);
+        // Any other member waits until such a move is complete. Only then does it take the move's digest with the listing, which keeps
+        // its own peers from taking that listing in turn.
+        let is_drill = |it: &Process<'_>| {
+            (is_moved_voter || !it.standing.agreed.is_empty()) && it.has_run_apart_from(&self.own)
+        };
         let follows = |it| {
             (self.own.lists(it) || is_named(it) || (is_lost && !is_drill(it)))
                 && self.is_continued_by(it)
