@@ -967,8 +967,7 @@ impl Registry {
             next,
         } = slice;
         if let Some(stream) = self.streams.get_mut(plan.stream.0) {
-            let foremost = stream.behind.last().map(|(next, _)| *next);
-            stream.scan.note_page(plan.from..next, foremost);
+            stream.scan.note_page(plan.from..next, self.published);
         }
         let mut deliveries = Vec::new();
         for (number, reader) in plan.readers {

@@ -484,3 +484,23 @@ fn new_watchers_of_old_history_do_not_hold_up_earlier_ones() {
     let lags = registry.lags(stream);
     assert_eq!((lags[0].revisions, lags[1].revisions), (0, 0));
 }
+
+#[test]
+fn a_busy_watcher_that_stays_behind_holds_up_a_new_one_for_one_scan() {
+    let mut registry = Registry::new(Limits::default(), 100);
+    let stream = registry.open();
+    registry.create(stream, &create("busy", 98), 100).unwrap();
+    let pages = [101, 102, 103, 104, 105, 106].map(|revision| {
+        let Work::CatchUp(plan) = registry.take(stream, Allowance::default()) else {
+            panic!("behind");
+        };
+        let from = plan.from();
+        registry.deliver_history(plan.into_page(Vec::new(), from + 1));
+        publish(&mut registry, revision, &["busy"]);
+        registry
+            .create(stream, &create("quiet", 2), revision)
+            .unwrap();
+        from
+    });
+    assert_eq!(pages, [98, 99, 100, 2, 3, 4]);
+}
