@@ -197,9 +197,17 @@ impl<'a> Sight<'a> {
         if is_open && (self.past_agreement().is_some() || own.open_digest().is_none()) {
             return self.past_agreement();
         }
+        // A member that withdraws from a move must keep no listing of that move.
+        let may_withdraw = is_open
+            && self
+                .own
+                .running
+                .role()
+                .is_some_and(|it| it.log_end == own.before.0);
         let newer = || {
             self.others
                 .iter()
+                .filter(|it| !may_withdraw || it.standing.agreed.is_empty())
                 .filter(|it| !self.has_leader && it.standing.listing.index > own.listing.index)
         };
         // etcd states no index, so it can only name the process to believe.
@@ -211,8 +219,8 @@ impl<'a> Sight<'a> {
         // Each voter takes part in a move of all voters. So a move that this one lacks has brought a copy of it to its new address.
         let is_moved_voter =
             (is_open || self.own.is_misplaced()) && own.listing.voters.contains(&self.own.id);
-        // Any other member waits until such a move is complete. Only then does it take the move's digest with the listing, which keeps
-        // its own peers from taking that listing in turn.
+        // Any other member waits until such a move is complete. Before that, the listing names some of its real peers, which would take it
+        // from this member in turn.
         let is_drill = |it: &Process<'_>| {
             (is_moved_voter || !it.standing.agreed.is_empty()) && it.has_run_apart_from(&self.own)
         };
