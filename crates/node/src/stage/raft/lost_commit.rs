@@ -8,7 +8,7 @@
 //! That is safe for four reasons:
 //!
 //! - A member may enter a later term at any time.
-//! - The append has no sender, so etcd takes nobody for the leader of that term. It may have led that term itself when the append
+//! - The append has no sender, so etcd records no leader for that term. etcd may have led that term itself before the append
 //!   arrives, and it ends if it must forward a proposal that carries a term.
 //! - An append without entries changes no log.
 //! - The database proves that the entry is committed, and a leader has all committed entries. Raft also compares the entry's term.
