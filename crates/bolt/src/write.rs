@@ -673,7 +673,7 @@ impl WriteTx {
         }
 
         keep_lost_values(&inner, &pages, checksums.as_deref(), txid);
-        update_cache(&inner, pages, freelist_page);
+        update_cache(&inner, pages, freed.iter().copied().chain(freelist_page));
         publish(&inner, &old, (meta, checksums), slot, [freed, written]);
         Ok(stats)
     }
@@ -753,8 +753,14 @@ fn keep_lost_values(
     }
 }
 
-/// Replaces the cached pages that a commit has written.
-fn update_cache(inner: &Inner, pages: Vec<(u64, Arc<Page>)>, freelist_page: Option<(u64, u64)>) {
+/// Replaces the cached pages that a commit has written, and removes those that are `outside_tree` after it.
+///
+/// A freed page near the end of the file may never be written again. It would keep its memory until the cache is full.
+fn update_cache(
+    inner: &Inner,
+    pages: Vec<(u64, Arc<Page>)>,
+    outside_tree: impl Iterator<Item = Run>,
+) {
     // No reader can reach the new pages before the meta record is published, so remove outdated pages from the
     // cache first. Of the new pages, only those of branches enter the cache here: most leaves are never read again.
     for (id, page) in pages {
@@ -763,7 +769,7 @@ fn update_cache(inner: &Inner, pages: Vec<(u64, Arc<Page>)>, freelist_page: Opti
             inner.cache.insert(id, page);
         }
     }
-    if let Some((id, n)) = freelist_page {
+    for (id, n) in outside_tree {
         (id..id + n).for_each(|p| inner.cache.forget(p));
     }
 }

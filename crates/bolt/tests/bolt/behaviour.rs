@@ -378,6 +378,22 @@ fn counting(path: &std::path::Path) -> Arc<Counting> {
 }
 
 #[test]
+fn freed_pages_leave_the_cache() {
+    let db = open(&Arc::new(MemFile::new()), Options::default());
+    fill(&db, 0..1_000, &[1; 1_000]);
+    let tx = db.begin_read().unwrap();
+    let bucket = tx.bucket(b"key").unwrap().unwrap();
+    for key in 0..1_000_u64 {
+        assert!(bucket.get(&key.to_be_bytes()).unwrap().is_some());
+    }
+    assert!(db.cached_bytes() > 1_000_000, "{}", db.cached_bytes());
+    fill(&db, 0..1_000, &[2]);
+    assert!(db.cached_bytes() < 100_000, "{}", db.cached_bytes());
+    // The older reader finds its pages in the file.
+    assert_eq!(bucket.get(&[0; 8]).unwrap().unwrap()[..], [1; 1_000]);
+}
+
+#[test]
 fn a_file_far_larger_than_the_cache_works_and_hot_pages_cost_no_read() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("db");
