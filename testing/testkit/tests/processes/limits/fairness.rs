@@ -85,8 +85,8 @@ async fn a_write_overtakes_a_flood_on_a_follower_and_none_is_refused() {
 }
 
 /// Puts with a deadline that only the member knows, so that its status arrives.
-async fn put_within(connection: Connection, timeout: Option<&str>) -> (Code, String) {
-    let request = requests::put("timed", "");
+async fn put_within(connection: Connection, bytes: usize, timeout: Option<&str>) -> (Code, String) {
+    let request = requests::put("timed", vec![b'v'; bytes]);
     let (code, text) = connection
         .call(
             "/etcdserverpb.KV/Put",
@@ -105,7 +105,10 @@ async fn a_write_whose_deadline_has_passed_is_not_proposed() {
     let cluster = Cluster::builder().start().await;
     let connection = Connection::open(cluster.member(0).endpoint()).await;
     for _ in 0..20 {
-        assert_ne!(put_within(connection.clone(), Some("1n")).await.0, Code::Ok);
+        assert_ne!(
+            put_within(connection.clone(), 0, Some("1n")).await.0,
+            Code::Ok
+        );
     }
     put(&cluster.client(0), "after", "v").await;
     assert_eq!(crate::get(&cluster.client(0), "timed").await, None);
@@ -177,24 +180,29 @@ async fn twice_the_capacity_is_refused_early_and_the_rest_is_answered() {
 }
 
 #[tokio::test]
+#[ignore = "needs failpoints"]
 async fn a_write_that_would_wait_too_long_is_refused() {
     let _turn = beside_others().await;
-    let cluster = Cluster::builder().start().await;
+    let builder = with_failpoints(1).sync_time(Duration::from_millis(200));
+    let cluster = builder.extra_args(&[LONG_REQUESTS]).start().await;
     let connection = Connection::open(cluster.member(0).endpoint()).await;
+    // The member learns how long a commit takes.
+    put_within(connection.clone(), 0, None).await;
     eventually("a write is refused", WAIT_TIMEOUT, async || {
-        let puts: JoinSet<_> = (0..1_000)
-            .map(|_| put_within(connection.clone(), None))
+        // Nothing leaves raft meanwhile, so the flood backs up however slowly it arrives.
+        before_entries(&cluster, 0, "pause").await;
+        let puts: JoinSet<_> = (0..48)
+            .map(|_| put_within(connection.clone(), MIB, None))
             .collect();
-        // However long the wait is, it ends shortly before one of these timeouts.
-        let hasty: JoinSet<_> = (0..80)
+        wait_until_waiting(&cluster, 0, 12 * MIB).await;
+        // However long the wait is, it ends less than one commit before one of these timeouts.
+        let hasty: JoinSet<_> = (1..400)
             .map(|step| {
-                let (connection, timeout) = (
-                    connection.clone(),
-                    format!("{:.0}u", 500.0 * 1.1_f64.powi(step)),
-                );
-                async move { put_within(connection, Some(&timeout)).await.1 }
+                let (connection, timeout) = (connection.clone(), format!("{}m", 50 * step));
+                async move { put_within(connection, 0, Some(&timeout)).await.1 }
             })
             .collect();
+        before_entries(&cluster, 0, "off").await;
         for (code, text) in puts.join_all().await {
             assert_eq!(code, Code::Ok, "a write without a deadline waits: {text}");
         }
