@@ -114,6 +114,8 @@ pub struct Standing {
     pub agreed: Places,
     /// The end of the log and the past moves before that agreement.
     pub before: ((Term, LogIndex), Vec<u64>),
+    /// The listing before that agreement.
+    pub listing_before: Option<Listing>,
     /// The end of the log at the latest agreement. The addresses can change again before a move is complete.
     pub agreed_at: Option<(Term, LogIndex)>,
     /// The last move under which the log was written before the latest agreement.
@@ -146,11 +148,26 @@ impl Standing {
     pub(crate) fn agree(&mut self, places: Places, digest: Option<u64>, log_end: (Term, LogIndex)) {
         if self.agreed.is_empty() {
             self.before = (log_end, self.moves.clone());
+            self.listing_before = Some(self.listing.clone());
         }
         self.earlier_move = self.written_move(log_end);
         (self.agreed, self.agreed_at) = (places, digest.map(|_| log_end));
         if let Some(digest) = digest {
             self.set_open_digest(digest);
+        }
+    }
+
+    /// Ends the agreement, because the listing has the addresses.
+    pub(crate) fn end_move(&mut self) {
+        (self.agreed, self.listing_before) = Default::default();
+    }
+
+    /// Returns to the state before the agreement.
+    pub(crate) fn withdraw(&mut self) {
+        self.agreed.clear();
+        self.moves = std::mem::take(&mut self.before).1;
+        if let Some(listing) = self.listing_before.take() {
+            self.listing = listing;
         }
     }
 

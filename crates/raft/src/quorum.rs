@@ -87,13 +87,13 @@ impl fmt::Display for MajorityConfig {
     }
 }
 
-/// Members that may have forgotten votes and entries. They count in no majority.
+/// Members that may have forgotten votes and entries. They count in no majority, but all voters together are a quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unconfirmed {
     /// Their IDs.
     pub ids: BTreeSet<MemberId>,
-    /// All voters together are a quorum nevertheless.
-    pub do_all_suffice: bool,
+    /// The members that may have become voters, and without which all voters are no such quorum.
+    pub new_voters: BTreeSet<MemberId>,
 }
 
 impl Unconfirmed {
@@ -108,12 +108,12 @@ impl Unconfirmed {
         }
         let by_all = voters
             .ids()
-            .into_iter()
-            .map(|id| acked(id).unwrap_or(P::from(0)))
+            .union(&self.new_voters)
+            .map(|id| acked(*id).unwrap_or(P::from(0)))
             .min();
         let by_majority =
             voters.committed_index(|id| acked(id).filter(|_| !self.ids.contains(&id)));
-        by_majority.max(by_all.filter(|_| self.do_all_suffice).unwrap_or(P::from(0)))
+        by_majority.max(by_all.unwrap_or(P::from(0)))
     }
 
     /// Like [`JointConfig::vote_result`].

@@ -35,7 +35,7 @@ enum Pending {
         id: MemberId,
         address: u64,
     },
-    NewVoter,
+    NewVoter(MemberId),
     /// A snapshot, which may hold any move.
     Snapshot,
 }
@@ -114,7 +114,8 @@ impl Addresses {
         self.pending.retain(|at, _| *at < first);
         for (index, change) in changes {
             if change.change_type == ConfChangeType::ConfChangeAddNode as i32 {
-                self.pending.insert(index, Pending::NewVoter);
+                self.pending
+                    .insert(index, Pending::NewVoter(change.node_id));
             } else if change.change_type == ConfChangeType::ConfChangeUpdateNode as i32
                 && let Ok(member) = Member::from_json(&change.context)
                 && !injected_bug!("old-address-counts")
@@ -141,7 +142,7 @@ impl Addresses {
         let counts = |id: MemberId, heard: u64| {
             let keeps = |pending: &Pending| match *pending {
                 Pending::Move { id: moved, address } => moved != id || address == heard,
-                Pending::NewVoter => true,
+                Pending::NewVoter(_) => true,
                 Pending::Snapshot => false,
             };
             heard == UNSTATED
@@ -155,12 +156,15 @@ impl Addresses {
             .collect()
     }
 
-    /// Whether all of this many voters are a quorum although some are unconfirmed. Two are not while a third may have been added:
+    /// The members that all of this many voters need for a quorum, if some are unconfirmed. Two need a third that may have been added:
     /// a process with the ID of one may have committed entries with that third alone.
-    pub fn do_all_suffice(&self, voters: usize) -> bool {
-        voters != 2
-            || !self.pending.values().any(|it| *it == Pending::NewVoter)
-            || injected_bug!("two-movers-ignore-third")
+    pub fn new_voters(&self, voters: usize) -> BTreeSet<MemberId> {
+        let are_needed = voters == 2 && !injected_bug!("two-movers-ignore-third");
+        let added = |it: &Pending| match *it {
+            Pending::NewVoter(id) if are_needed => Some(id),
+            _ => None,
+        };
+        self.pending.values().filter_map(added).collect()
     }
 
     /// Notes that this member has voted in `term` for the candidate whose request had this address.

@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, Member, member_id};
-use ferrite_proto::MemberId;
+use ferrite_proto::{LogIndex, MemberId};
 
 use super::process::{Process, displaced_urls};
 use super::sight::Sight;
-use crate::record::Places;
+use crate::record::{Listing, Places};
 use crate::rejoin::{Change, Facts};
 use crate::succession::{is_misplaced, is_vacated, returning_voter, same_urls};
 
@@ -42,6 +42,28 @@ pub(super) fn member_without_flag<'a>(
         .values()
         .filter(|it| is_old || !it.is_learner);
     members.find(|it| it.id != own && !joiners.contains(&it.id))
+}
+
+/// Whether the voters that have not moved can elect one of them. Raft counts by the applied membership, which may be older than the listing.
+fn can_elect<'a>(listing: &Listing, voters: impl Iterator<Item = &'a Process<'a>>) -> bool {
+    let settled =
+        Vec::from_iter(voters.filter(|it| it.standing.agreed.is_empty() && !it.is_misplaced()));
+    let staying = || {
+        settled.iter().filter(|voter| {
+            settled
+                .iter()
+                .all(|it| !is_misplaced(&it.running.cluster, voter.id, &voter.urls))
+        })
+    };
+    let log_end = |it: &Process<'_>| it.running.role().map(|role| role.log_end);
+    listing.is_quorum(|id| staying().any(|it| it.id == id))
+        && staying().any(|candidate| {
+            let applied = Listing::of(&candidate.running.cluster, LogIndex::ZERO);
+            applied.voters.contains(&candidate.id)
+                && applied.is_quorum(|id| {
+                    staying().any(|it| it.id == id && log_end(it) <= log_end(candidate))
+                })
+        })
 }
 
 impl<'a> Sight<'a> {
@@ -102,20 +124,13 @@ impl<'a> Sight<'a> {
         };
         let all: Vec<&Process<'_>> = own.listing.places.keys().filter_map(only).collect();
         let voters = || all.iter().filter(|it| own.listing.voters.contains(&it.id));
-        let is_settled = |it: &Process<'_>| it.standing.agreed.is_empty() && !it.is_misplaced();
-        // Raft counts by the applied membership, which may be older than the listing.
-        let stays = |voter: &Process<'_>| {
-            let mut settled = voters().filter(|it| is_settled(it));
-            is_settled(voter)
-                && settled.all(|it| !is_misplaced(&it.running.cluster, voter.id, &voter.urls))
-        };
-        let can_elect = own
-            .listing
-            .is_quorum(|id| voters().any(|it| it.id == id && stays(it)));
+        // An open move may need a learner, whose promotion is in the log.
+        let is_needed =
+            |it: &&&Process<'_>| !own.agreed.is_empty() || own.listing.voters.contains(&it.id);
         if self.has_leader
-            || (can_elect && !injected_bug!("quorum-joins-movers"))
+            || (can_elect(&own.listing, voters().copied()) && !injected_bug!("quorum-joins-movers"))
             || voters().count() < own.listing.voters.len()
-            || voters().all(|it| self.own.lists(it))
+            || all.iter().filter(is_needed).all(|it| self.own.lists(it))
             || all.iter().all(|it| it.urls != self.own.urls)
         {
             return None;

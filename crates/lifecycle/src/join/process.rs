@@ -95,6 +95,13 @@ impl<'a> Process<'a> {
         written.is_some_and(|digest| !other.standing.moves.contains(&digest))
     }
 
+    /// Whether the other process has an open move that is unknown to this one, and that has not needed its agreement.
+    pub(crate) fn is_late_for_move_of(&self, other: &Process<'_>) -> bool {
+        let (own, its) = (&self.standing, &other.standing);
+        let was_needed = own.listing.voters.contains(&self.id) && its.agreed.contains_key(&self.id);
+        its.open_digest().is_some() && !own.has_moves_of(its) && !was_needed
+    }
+
     /// Whether it expects the other process where that runs.
     pub(crate) fn lists(&self, other: &Process<'_>) -> bool {
         self.standing.expects(other.id, &other.urls)

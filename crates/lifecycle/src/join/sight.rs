@@ -197,17 +197,14 @@ impl<'a> Sight<'a> {
         if is_open && (self.past_agreement().is_some() || own.open_digest().is_none()) {
             return self.past_agreement();
         }
-        // A member that withdraws from a move must keep no listing of that move.
-        let may_withdraw = is_open
-            && self
-                .own
-                .running
-                .role()
-                .is_some_and(|it| it.log_end == own.before.0);
+        let is_apart = |it: &Process<'_>| {
+            it.has_run_apart_from(&self.own) && !self.own.is_late_for_move_of(it)
+        };
         let newer = || {
             self.others
                 .iter()
-                .filter(|it| !may_withdraw || it.standing.agreed.is_empty())
+                // The listing of an open move mixes old and new addresses, so only the members of that move may have it.
+                .filter(|it| it.standing.agreed.is_empty() || !is_apart(it))
                 .filter(|it| !self.has_leader && it.standing.listing.index > own.listing.index)
         };
         // etcd states no index, so it can only name the process to believe.
@@ -219,11 +216,7 @@ impl<'a> Sight<'a> {
         // Each voter takes part in a move of all voters. So a move that this one lacks has brought a copy of it to its new address.
         let is_moved_voter =
             (is_open || self.own.is_misplaced()) && own.listing.voters.contains(&self.own.id);
-        // Any other member waits until such a move is complete. Before that, the listing names some of its real peers, which would take it
-        // from this member in turn.
-        let is_drill = |it: &Process<'_>| {
-            (is_moved_voter || !it.standing.agreed.is_empty()) && it.has_run_apart_from(&self.own)
-        };
+        let is_drill = |it: &Process<'_>| is_moved_voter && is_apart(it);
         let follows = |it| {
             (self.own.lists(it) || is_named(it) || (is_lost && !is_drill(it)))
                 && self.is_continued_by(it)

@@ -43,7 +43,7 @@ impl Machine {
             && seen.applied.1 >= standing.listing.index
             && has_arrived
         {
-            standing.agreed.clear();
+            standing.end_move();
             standing.addresses = vec![own_urls.clone()];
             standing.copies.retain(|it| *it != standing.instance);
         }
@@ -68,16 +68,8 @@ impl Machine {
     pub(super) fn follow_answers(&mut self, seen: &Observation, own: &Running, answers: &Answers) {
         let sight = self.sight(seen, own, answers);
         let informant = sight.informant().filter(|_| !self.record.is_outgrown);
-        if let Some(its) = informant.map(|it| &it.standing) {
-            if its.listing.index > sight.own.standing.listing.index {
-                self.note_listing(its.listing.clone());
-            }
-            // Only a move that is still agreed may never have begun. Any other one stays in the past of this log.
-            let own = &mut self.record.standing;
-            if its.agreed.is_empty() && (!own.agreed.is_empty() || its.has_moves_of(own)) {
-                own.agreed.clear();
-                own.moves.clone_from(&its.moves);
-            }
+        if let Some(informant) = informant {
+            self.follow_informant(seen, &sight.own, informant);
         }
         let sight = self.sight(seen, own, answers);
         self.note_copies(&sight);
@@ -122,14 +114,35 @@ impl Machine {
         }
     }
 
+    /// Takes a listing together with the moves in which it was written.
+    fn follow_informant(&mut self, seen: &Observation, own: &Process<'_>, informant: &Process<'_>) {
+        let (standing, its) = (&mut self.record.standing, &informant.standing);
+        if its.agreed.is_empty() {
+            // Only a move that is still agreed may never have begun. Any other one stays in the past of this log.
+            if !standing.agreed.is_empty() || its.has_moves_of(standing) {
+                standing.end_move();
+                standing.moves.clone_from(&its.moves);
+            }
+        } else if own.is_late_for_move_of(informant) && !injected_bug!("listing-leaves-its-move") {
+            // The agreement records the end of the log, which raft reports only after its first step.
+            if seen.log_end.1 == LogIndex::ZERO {
+                return;
+            }
+            standing.agree(its.agreed.clone(), its.open_digest(), seen.log_end);
+            standing.moves.clone_from(&its.moves);
+            self.run.welcoming.clear();
+        }
+        if its.listing.index > own.standing.listing.index {
+            self.note_listing(its.listing.clone());
+        }
+    }
+
     /// Gives up a move of all voters that has written nothing to this log, and so has committed nothing. The member closes its
     /// connections one round earlier, so that no entry is on its way.
     fn withdraw_agreement(&mut self) {
         self.run.proposed.clear();
         if std::mem::take(&mut self.run.welcoming).is_empty() {
-            let standing = &mut self.record.standing;
-            standing.agreed.clear();
-            standing.moves = std::mem::take(&mut standing.before).1;
+            self.record.standing.withdraw();
         }
     }
 

@@ -77,8 +77,8 @@ impl ProgressTracker {
 
     /// Whether a quorum has responded since the last call.
     pub(crate) fn quorum_active(&self) -> bool {
-        let voters = self.progress.iter().filter(|(_, pr)| !pr.is_learner);
-        let active = voters.map(|(&id, pr)| (id, pr.recent_active)).collect();
+        let members = self.progress.iter();
+        let active = members.map(|(&id, pr)| (id, pr.recent_active)).collect();
         self.unconfirmed.vote_result(&self.config.voters, &active) == VoteResult::Won
     }
 

@@ -20,8 +20,9 @@ mod witness;
 
 use admission::Admissions;
 use bootstrap::Bootstrap;
-use bystanders::{Bystanders, Scene};
+use bystanders::{Bystanders, LEARNER, Operation, Scene};
 use copies::{Beginning, Copies};
+use ferrite_proto::MemberId;
 use recovery::{Place, Recovery};
 use search::{System, check};
 use state::{Model, Scenario};
@@ -128,6 +129,42 @@ fn no_bystander_stops_a_cluster_or_changes_its_data() {
 }
 
 #[test]
+fn no_learner_leads_a_voter_to_the_copies() {
+    for scene in [Scene::Capture, Scene::Drill] {
+        holds_for(
+            &format!("{scene:?} with a learner"),
+            Bystanders::with_learner(scene, 3),
+            faults().min(3),
+        );
+    }
+}
+
+#[test]
+fn moves_during_a_change_of_the_membership_end_whole() {
+    for voters in 1..=3 {
+        // The first voter leads.
+        let removed = [LEARNER, MemberId(1), MemberId(2)]
+            .into_iter()
+            .filter(|id| voters > 1 || *id == LEARNER);
+        for operation in removed
+            .map(Operation::Removal)
+            .chain([Operation::Promotion])
+        {
+            for movers in 1..=voters + 1 {
+                let scene = Scene::MoveDuring(operation, movers);
+                // The move itself stands for one fault.
+                let faults = faults().saturating_sub(1).min(1);
+                holds_for(
+                    &format!("{scene:?} of {voters}"),
+                    Bystanders::with_learner(scene, voters),
+                    faults,
+                );
+            }
+        }
+    }
+}
+
+#[test]
 fn real_moves_end_whole() {
     for (movers, voters) in [(1, 1), (1, 2), (1, 3), (2, 3), (3, 3)] {
         holds_for(
@@ -160,6 +197,9 @@ fn the_checker_finds_each_way_to_believe_a_bystander() {
     ] {
         finds(bug, || Bystanders::new(scene, voters));
     }
+    finds("listing-leaves-its-move", || {
+        Bystanders::with_learner(Scene::MoveDuring(Operation::Promotion, 3), 3)
+    });
 }
 
 #[test]

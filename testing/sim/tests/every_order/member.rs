@@ -90,7 +90,7 @@ pub fn is_quorum(
     };
     let rule = Unconfirmed {
         ids: addresses.unconfirmed(),
-        do_all_suffice: addresses.do_all_suffice(voters.ids().len()),
+        new_voters: addresses.new_voters(voters.ids().len()),
     };
     let reached = rule.committed_index(&voters, |id| {
         group.iter().any(|it| it.0 == id).then_some(1u64)

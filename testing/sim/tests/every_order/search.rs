@@ -32,6 +32,10 @@ pub trait System {
     /// Tells the model that the search takes no more faults, so that it need not compute them.
     fn end_faults(&mut self) {}
     fn is_whole(&self, state: &Self::State) -> bool;
+    /// The lines that follow the steps to a state that cannot heal.
+    fn describe(&self, _state: &Self::State) -> String {
+        String::new()
+    }
     /// Whether automatic steps must lead from here to a whole state.
     fn must_heal(&self, state: &Self::State) -> bool;
 }
@@ -84,10 +88,21 @@ pub fn check(mut model: impl System, faults: usize) -> Result<usize, String> {
             open.extend(&graph.nodes[at].predecessors);
         }
     }
-    match (0..next).find(|at| !heals[*at] && model.must_heal(&graph.nodes[*at].state)) {
-        Some(stuck) => Err(graph.trace(stuck, "the cluster cannot become whole")),
-        None => Ok(next),
+    let Some(mut stuck) =
+        (0..next).find(|at| !heals[*at] && model.must_heal(&graph.nodes[*at].state))
+    else {
+        return Ok(next);
+    };
+    let trace = graph.trace(stuck, "the cluster cannot become whole");
+    // The state in which the automatic steps end shows the cause best.
+    let mut visited = vec![stuck];
+    while let Some(later) =
+        (0..next).find(|at| graph.nodes[*at].predecessors.contains(&stuck) && !visited.contains(at))
+    {
+        stuck = later;
+        visited.push(later);
     }
+    Err(trace + &model.describe(&graph.nodes[stuck].state))
 }
 
 struct Node<State> {

@@ -40,10 +40,10 @@ impl<R> RaftStage<R> {
 
     fn recount(&mut self) {
         if let Some(addresses) = &self.addresses {
-            let do_all_suffice = addresses.do_all_suffice(self.raw.config().voters.ids().len());
+            let new_voters = addresses.new_voters(self.raw.config().voters.ids().len());
             self.raw.set_unconfirmed(Unconfirmed {
                 ids: addresses.unconfirmed(),
-                do_all_suffice,
+                new_voters,
             });
         }
     }

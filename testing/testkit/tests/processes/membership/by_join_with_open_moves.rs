@@ -3,9 +3,16 @@
 use ferrite_datadir::disk::Disk;
 use ferrite_datadir::{orders_file, record_file};
 use ferrite_lifecycle::record::{Record, Standing};
+use ferrite_lifecycle::rejoin::Change;
+use ferrite_proto::MemberId;
+use ferrite_proto::raftpb::{Entry, EntryType};
 use ferrite_testkit::{Cluster, calls, put_until_accepted, requests, wait_until};
+use ferrite_wal::Wal;
+use prost::Message as _;
 
-use super::by_join::{machines, new_url, start, start_at, three_voters};
+use super::by_join::{
+    machines, members_until, new_url, order, start, start_at, three_voters, vote,
+};
 use super::by_join_beside_copies::{copy_voters, kill};
 use crate::beside_others;
 
@@ -81,4 +88,83 @@ async fn a_voter_that_has_missed_the_end_of_a_move_learns_the_membership_without
     await_standing(&cluster, &[5], |it| it.listing.places.len() == 4).await;
     start_at(&cluster, 4, cluster.member(1).peer_url(), &[]);
     put_until_accepted(&cluster.client(5), "later").await;
+}
+
+/// Appends the promotion of a learner to the log of a stopped member, as a leader does before it sends the entry.
+fn append_promotion(cluster: &Cluster, at: usize, learner: MemberId) {
+    let directory = cluster.member(at).data_dir().join("member/wal");
+    let (mut log, _) =
+        Wal::open(&directory, &Default::default(), Default::default()).expect("a log");
+    let entry = Entry {
+        term: log.hard_state().term,
+        index: log.last_index() + 1,
+        entry_type: EntryType::EntryConfChange as i32,
+        data: Change::Promote(learner).encode().encode_to_vec().into(),
+    };
+    log.save(None, &[entry], true)
+        .expect("the entry is written");
+    log.close().expect("the log is closed");
+}
+
+/// All members move while a promotion is in the leader's log, and the learner starts last.
+async fn move_during_promotion(learner: usize) {
+    let _shared = beside_others().await;
+    let (voters, all) = (Vec::from_iter(0..learner), Vec::from_iter(0..=learner));
+    let cluster = machines(2 * all.len()).build();
+    let size = format!("--cluster-size={learner}");
+    start(&cluster, &voters, &["--auto-init", &size]);
+    vote(&cluster, &voters).await;
+    let member = cluster.member(learner);
+    order(
+        &cluster,
+        0,
+        &format!(
+            "member add {} --learner --peer-urls={}",
+            member.name(),
+            member.peer_url()
+        ),
+    )
+    .await;
+    start(&cluster, &[learner], &[&size]);
+    members_until(&cluster, 0, |it| {
+        it.len() == all.len() && it.iter().all(|it| !it.name.is_empty())
+    })
+    .await;
+    await_standing(&cluster, &all, |it| it.listing.places.len() == all.len()).await;
+    let leader = cluster.leader().await;
+    kill(&cluster, &all);
+    append_promotion(
+        &cluster,
+        leader,
+        record(&cluster, learner).owner.expect("an owner").member_id,
+    );
+    let size = format!("--cluster-size={}", all.len());
+    let move_member = |at| {
+        start_at(
+            &cluster,
+            at,
+            cluster.member(all.len() + at).peer_url(),
+            &[&size],
+        )
+    };
+    (0..learner).for_each(move_member);
+    // Two voters need the learner to commit its promotion. More voters need it afterwards.
+    wait_until("the voters need the learner", async || {
+        let standing = record(&cluster, leader).standing;
+        !standing.agreed.is_empty() && (learner == 2 || standing.listing.voters.len() == all.len())
+    })
+    .await;
+    move_member(learner);
+    put_until_accepted(&cluster.client(learner), "key").await;
+    await_standing(&cluster, &all, |it| it.agreed.is_empty()).await;
+}
+
+#[tokio::test]
+async fn two_voters_move_during_the_promotion_of_a_third() {
+    move_during_promotion(2).await;
+}
+
+#[tokio::test]
+async fn a_learner_enters_the_move_that_has_promoted_it() {
+    move_during_promotion(3).await;
 }

@@ -5,7 +5,11 @@
 //! if both gates allow it. Raft is abstract, with the production quorums. No time passes, so no member counts as dead.
 //!
 //! The faults are: the firewall opens or closes, a process is killed, one moves again, and the copies end or remove a member.
+//! In a real move with a learner, all members may move again, and the leader may promote the learner or remove a voter.
 //! All orders of the steps are too many, so a step out of the usual order counts as a fault too.
+
+mod faults;
+mod scene;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,6 +25,7 @@ use ferrite_lifecycle::rejoin::{Change, Link, Step};
 use ferrite_membership::{Cluster, ClusterId, Member};
 use ferrite_proto::{LogIndex, MemberId, Term};
 
+pub use self::scene::{LEARNER, Operation, Scene};
 use crate::member::{self, urls};
 use crate::search::{Successors, System, require};
 
@@ -44,25 +49,6 @@ const STEPS: [(Kind, &str); 4] = [
     (Kind::Election, "is elected"),
     (Kind::Start, "starts"),
 ];
-
-/// What runs beside the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scene {
-    /// Copies of all disks start behind a firewall.
-    Drill,
-    /// Copies of a majority start behind a firewall, where they meet the other real voters. Those are not protected.
-    Capture,
-    /// Copies of all disks have run beside their originals.
-    Clones,
-    /// One copy starts, and may take the place of its original, which is not protected.
-    UnseenClone,
-    /// Copies of all disks start with another token, and without a firewall.
-    OtherToken,
-    /// A recovered cluster runs at an address of `--join`.
-    Rehearsal,
-    /// This many voters have really moved, so their originals do not run.
-    Move(usize),
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Entry {
@@ -102,14 +88,17 @@ impl Process {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct State {
-    /// The originals come first.
+    /// The original voters come first, and the learner comes last.
     processes: Vec<Process>,
     has_firewall: bool,
+    /// The move of [`Scene::MoveDuring`] has still to happen.
+    is_move_due: bool,
 }
 
 pub struct Bystanders {
     scene: Scene,
     voters: usize,
+    has_learner: bool,
     has_faults: bool,
     changes: Vec<Change>,
     clusters: HashMap<Vec<usize>, Arc<Cluster>>,
@@ -123,6 +112,7 @@ impl Bystanders {
         Bystanders {
             scene,
             voters,
+            has_learner: false,
             has_faults: true,
             changes: Vec::new(),
             clusters: HashMap::new(),
@@ -131,8 +121,21 @@ impl Bystanders {
         }
     }
 
+    /// The same with a learner, which has no copy. Beside copies it is not protected, and the firewall does not stop it.
+    pub fn with_learner(scene: Scene, voters: usize) -> Bystanders {
+        Bystanders {
+            has_learner: true,
+            ..Bystanders::new(scene, voters)
+        }
+    }
+
+    fn is_real_move(&self) -> bool {
+        matches!(self.scene, Scene::Move(_) | Scene::MoveDuring(..))
+    }
+
     fn is_protected(&self, at: usize) -> bool {
         match self.scene {
+            _ if self.is_real_move() => true,
             Scene::Capture => at <= self.voters / 2,
             Scene::UnseenClone => (1..self.voters).contains(&at),
             _ => at < self.voters,
@@ -140,7 +143,11 @@ impl Bystanders {
     }
 
     fn reaches(&self, state: &State, from: usize, to: usize) -> bool {
-        let is_open = !state.has_firewall || self.is_protected(from) == self.is_protected(to);
+        let is_open = !state.has_firewall
+            || self.is_protected(from) == self.is_protected(to)
+            || [from, to]
+                .iter()
+                .any(|it| state.processes[*it].id == LEARNER);
         is_open && state.processes[from].is_up && state.processes[to].is_up
     }
 
@@ -153,9 +160,14 @@ impl Bystanders {
                 let member = |at| Member {
                     id: MemberId(at as u64 + 1),
                     peer_urls: urls(at),
+                    is_learner: at >= self.voters,
                     ..Member::default()
                 };
-                let mut cluster = Cluster::from_members(ClusterId(1), (0..self.voters).map(member));
+                let learner = self.has_learner.then_some(LEARNER.0 as usize - 1);
+                let mut cluster = Cluster::from_members(
+                    ClusterId(1),
+                    (0..self.voters).chain(learner).map(member),
+                );
                 for change in applied {
                     cluster
                         .apply_conf_change(&self.changes[*change].encode())
@@ -248,7 +260,8 @@ impl Bystanders {
 
     fn start(&mut self, state: &mut State, at: usize, record: Record) {
         let (seen, own) = (self.observe(state, at), &mut state.processes[at]);
-        let token = u64::from(self.scene == Scene::OtherToken && at >= self.voters);
+        let token =
+            u64::from(self.scene == Scene::OtherToken && at >= self.voters && own.id != LEARNER);
         let machine = member::start(&seen, &urls(own.address), Some(token), record);
         own.is_up = true;
         self.handle(own, machine, &seen, Event::Tick);
@@ -345,8 +358,12 @@ impl Bystanders {
         let (own, mut next) = (&state.processes[at], state.clone());
         for to in self.connected(state, at) {
             let other = &mut next.processes[to];
+            let is_continued = own.log.starts_with(&other.log[..other.applied]);
+            if !is_continued && other.id == LEARNER && !self.is_protected(to) {
+                continue;
+            }
             require(
-                own.log.starts_with(&other.log[..other.applied]),
+                is_continued,
                 to,
                 "meets a leader without its committed entries",
             )?;
@@ -354,6 +371,12 @@ impl Bystanders {
             other.applied = other.applied.max(own.applied);
         }
         next.processes[at].applied = own.log.len();
+        // A leader that has removed itself replicates no more, but it has sent the commit index.
+        if self.cluster(&next.processes[at]).is_removed(own.id) {
+            for to in self.connected(state, at) {
+                next.processes[to].applied = own.log.len();
+            }
+        }
         Ok(next)
     }
 
@@ -393,7 +416,7 @@ impl Bystanders {
 
     fn check(&self, at: usize, own: &Process) -> Result<(), String> {
         require(own.term < 20, at, "is in an endless series of elections")?;
-        if !self.is_protected(at) || matches!(self.scene, Scene::Move(_)) {
+        if !self.is_protected(at) || self.is_real_move() {
             return Ok(());
         }
         let machine = &self.machines[own.machine];
@@ -426,7 +449,7 @@ impl Bystanders {
         )
     }
 
-    /// In a move of all voters, each stores the addresses of all before the first message.
+    /// In a move of all voters, each voter stores the addresses of all before the first message.
     fn check_agreement(&mut self, state: &State, at: usize) -> Result<(), String> {
         let standing = |model: &Self, at: usize| {
             model.machines[state.processes[at].machine]
@@ -435,7 +458,7 @@ impl Bystanders {
                 .clone()
         };
         let own = standing(self, at);
-        if own.agreed.is_empty() {
+        if own.agreed.is_empty() || state.processes[at].id == LEARNER {
             return Ok(());
         }
         let has_stored = |its: Standing| {
@@ -444,49 +467,12 @@ impl Bystanders {
         };
         let group = self.connected(state, at);
         require(
-            group.into_iter().all(|to| has_stored(standing(self, to))),
+            group
+                .into_iter()
+                .all(|to| state.processes[to].id == LEARNER || has_stored(standing(self, to))),
             at,
             "exchanges messages with a member that has not stored its move",
         )
-    }
-
-    fn faults(&mut self, state: &State, at: usize, out: &mut Successors<State>) {
-        let (mut killed, is_protected) = (state.clone(), self.is_protected(at));
-        (killed.processes[at].is_up, killed.processes[at].leader) = (false, None);
-        if matches!(self.scene, Scene::Move(_)) {
-            let mut moved = killed.clone();
-            moved.processes[at].address += 10;
-            out.faults.push(((at, "moves"), moved));
-        }
-        if at == self.voters {
-            let mut ended = State {
-                has_firewall: false,
-                ..state.clone()
-            };
-            for copy in &mut ended.processes[at..] {
-                (copy.is_up, copy.has_ended, copy.leader) = (false, true, None);
-            }
-            out.faults.push(((at, "and all other copies end"), ended));
-        }
-        // No program can tell a copy that has neither seen its original nor had a leader from a moved machine.
-        let has_unseen_copy = state.processes.get(at + self.voters).is_some_and(|copy| {
-            let standing = &self.machines[copy.machine].record().standing;
-            !copy.has_ended && !standing.copies.contains(&standing.instance) && copy.log.is_empty()
-        });
-        if !(has_unseen_copy && matches!(self.scene, Scene::Drill | Scene::Capture)) {
-            out.faults.push(((at, "is killed"), killed));
-        }
-        let (own, last) = (&state.processes[at], MemberId(self.voters as u64));
-        if !is_protected
-            && self.scene == Scene::Drill
-            && own.leader == Some(at)
-            && own.id != last
-            && !self.cluster(own).is_removed(last)
-        {
-            let mut next = state.clone();
-            self.propose(&mut next.processes[at], Change::Remove(last, None));
-            out.faults.push(((at, "removes a member"), next));
-        }
     }
 }
 
@@ -498,7 +484,7 @@ impl System for Bystanders {
             Scene::Drill | Scene::Clones | Scene::OtherToken => (self.voters, 0),
             Scene::Capture => (self.voters / 2 + 1, 0),
             Scene::UnseenClone => (1, 0),
-            Scene::Rehearsal => (0, 0),
+            Scene::Rehearsal | Scene::MoveDuring(..) => (0, 0),
             Scene::Move(movers) => (0, movers),
         };
         let process = |at: usize| Process {
@@ -506,13 +492,24 @@ impl System for Bystanders {
             address: if at < movers { at + 10 } else { at },
             ..Process::default()
         };
+        let learner = self.has_learner.then(|| Process {
+            id: LEARNER,
+            address: LEARNER.0 as usize - 1 + if movers > self.voters { 10 } else { 0 },
+            ..Process::default()
+        });
         let mut state = State {
-            processes: (0..self.voters + copies).map(process).collect(),
+            processes: (0..self.voters + copies)
+                .map(process)
+                .chain(learner)
+                .collect(),
+            is_move_due: matches!(self.scene, Scene::MoveDuring(..)),
             has_firewall: matches!(self.scene, Scene::Drill | Scene::Capture),
         };
         for at in 0..state.processes.len() {
-            let others = (1..=self.voters as u64)
-                .map(MemberId)
+            let others = state
+                .processes
+                .iter()
+                .map(|it| it.id)
                 .filter(|id| *id != state.processes[at].id);
             let record = Record {
                 joiners: others.collect(),
@@ -527,14 +524,24 @@ impl System for Bystanders {
         } {
             state = self.round(&state, at);
         }
-        // The cluster has gone on since the copies were made. In a capture, it has applied more than they will.
+        if self.has_learner && copies > 0 {
+            state.processes[self.voters + copies].is_up = false;
+        }
+        // The cluster has gone on since the copies were made. In a capture without a learner, it has applied more than they will.
         if let Some(mut led) = self.elect(&state, 0) {
             let own = &mut led.processes[0];
             own.log = own
                 .log
-                .repeat(if self.scene == Scene::Capture { 20 } else { 1 });
+                .repeat(if self.scene == Scene::Capture && !self.has_learner {
+                    20
+                } else {
+                    1
+                });
             own.applied = own.log.len();
             state = self.replicate(&led, 0).expect("equal logs");
+        }
+        if let Scene::MoveDuring(operation, _) = self.scene {
+            self.propose(&mut state.processes[0], operation.change());
         }
         state
     }
@@ -545,12 +552,18 @@ impl System for Bystanders {
             .try_for_each(|at| self.check(at, &state.processes[at]))?;
         all.clone()
             .try_for_each(|at| self.check_agreement(state, at))?;
+        if let Scene::MoveDuring(_, movers) = self.scene
+            && state.is_move_due
+        {
+            out.automatic.extend(self.moves(state, movers));
+        }
+        let moves = out.automatic.len();
         for (kind, name) in STEPS {
             for at in all.clone() {
                 let Some(next) = self.step(state, at, kind)?.filter(|it| it != state) else {
                     continue;
                 };
-                let steps = if out.automatic.is_empty() {
+                let steps = if out.automatic.len() == moves {
                     &mut out.automatic
                 } else {
                     &mut out.faults
@@ -569,6 +582,9 @@ impl System for Bystanders {
             out.faults
                 .push(((0, "sees the firewall open or close"), next));
         }
+        if self.has_learner && self.is_real_move() {
+            out.faults.extend(self.moves(state, state.processes.len()));
+        }
         for at in all.filter(|at| state.processes[*at].is_up) {
             self.faults(state, at, &mut out);
         }
@@ -585,15 +601,51 @@ impl System for Bystanders {
     }
 
     fn is_whole(&self, state: &State) -> bool {
+        let is_removed = |id| {
+            let listing = |it: &Process| &self.machines[it.machine].record().standing.listing;
+            self.is_real_move()
+                && state
+                    .processes
+                    .iter()
+                    .any(|it| listing(it).removed.contains(&id))
+        };
         state.processes.iter().enumerate().all(|(at, own)| {
             let standing = &self.machines[own.machine].record().standing;
             let is_listed = standing.agreed.is_empty()
                 && standing.listing.places.get(&own.id) == Some(&urls(own.address));
-            !self.is_protected(at) || (own.leader.is_some() && is_listed)
+            !self.is_protected(at) || is_removed(own.id) || (own.leader.is_some() && is_listed)
         })
     }
 
-    fn must_heal(&self, _state: &State) -> bool {
-        true
+    fn describe(&self, state: &State) -> String {
+        let line = |(at, own): (usize, &Process)| {
+            let it = &self.machines[own.machine].record().standing;
+            format!(
+                "\nm{at} at {}: leader {:?}, applied {} of {}, {:?}, agreed {:?}, moves {:?}",
+                own.address,
+                own.leader,
+                own.applied,
+                own.log.len(),
+                it.listing,
+                it.agreed,
+                it.moves
+            )
+        };
+        state.processes.iter().enumerate().map(line).collect()
+    }
+
+    /// A move of all voters needs each of them, also one whose removal the others cannot know to be committed.
+    fn must_heal(&self, state: &State) -> bool {
+        let has_removed = |own: &Process, id| {
+            let mut applied = own.log[..own.applied].iter().filter_map(|it| it.change);
+            applied.any(|it| self.changes[it] == Change::Remove(id, None))
+        };
+        let voters = &state.processes[..self.voters];
+        voters.iter().all(|removed| {
+            !has_removed(removed, removed.id)
+                || voters
+                    .iter()
+                    .any(|it| it.id != removed.id && has_removed(it, removed.id))
+        })
     }
 }
