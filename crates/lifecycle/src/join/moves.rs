@@ -14,7 +14,7 @@ use ferrite_proto::{LogIndex, MemberId};
 
 use super::process::{Process, displaced_urls};
 use super::sight::Sight;
-use crate::record::{Listing, Places};
+use crate::record::{Listing, Places, Standing};
 use crate::rejoin::{Change, Facts};
 use crate::succession::{is_misplaced, is_vacated, returning_voter, same_urls};
 
@@ -101,7 +101,8 @@ impl<'a> Sight<'a> {
     fn digests(&self, other: &Process<'_>) -> Option<(u64, u64)> {
         let own = &self.own.standing;
         let both = own.open_digest().zip(other.standing.open_digest());
-        both.filter(|_| own.listing.voters.contains(&other.id))
+        let votes_in = |it: &Standing| it.listing.voters.contains(&other.id);
+        both.filter(|_| votes_in(own) || votes_in(&other.standing))
     }
 
     /// The digest that replaces this member's own. All voters take the largest one before they connect, so that they write under one.

@@ -200,11 +200,17 @@ impl<'a> Sight<'a> {
         let is_apart = |it: &Process<'_>| {
             it.has_run_apart_from(&self.own) && !self.own.is_late_for_move_of(it)
         };
+        // Raft may need a removed voter until one of the other voters has applied the removal.
+        let removes_early = |it: &Process<'_>| {
+            let its = &it.standing.listing;
+            !its.voters.contains(&it.id) && !own.listing.voters.is_disjoint(&its.removed)
+        };
         let newer = || {
             self.others
                 .iter()
                 // The listing of an open move mixes old and new addresses, so only the members of that move may have it.
                 .filter(|it| it.standing.agreed.is_empty() || !is_apart(it))
+                .filter(|it| !removes_early(it))
                 .filter(|it| !self.has_leader && it.standing.listing.index > own.listing.index)
         };
         // etcd states no index, so it can only name the process to believe.

@@ -150,7 +150,7 @@ fn moves_during_a_change_of_the_membership_end_whole() {
             .map(Operation::Removal)
             .chain([Operation::Promotion])
         {
-            for movers in 1..=voters + 1 {
+            for movers in 0..=voters + 1 {
                 let scene = Scene::MoveDuring(operation, movers);
                 // The move itself stands for one fault.
                 let faults = faults().saturating_sub(1).min(1);

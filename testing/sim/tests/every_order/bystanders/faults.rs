@@ -33,11 +33,11 @@ impl Bystanders {
         }
         [
             (
-                (movers - 1, "and those before it move, and all stop"),
+                (movers, "is the first that does not move, and all stop"),
                 stopped,
             ),
             (
-                (movers - 1, "and those before it move, and all restart"),
+                (movers, "is the first that does not move, and all restart"),
                 started,
             ),
         ]

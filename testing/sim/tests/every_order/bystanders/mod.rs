@@ -556,6 +556,18 @@ impl System for Bystanders {
             && state.is_move_due
         {
             out.automatic.extend(self.moves(state, movers));
+            // A leader sends its commit index before it has stored it, so the learner alone may have applied the change.
+            if state.processes[0].leader == Some(0) && self.connected(state, 0).len() == all.len() {
+                let mut ahead = self.replicate(state, 0)?;
+                for (own, before) in ahead.processes.iter_mut().zip(&state.processes) {
+                    own.applied = if own.id == LEARNER {
+                        own.log.len()
+                    } else {
+                        before.applied
+                    };
+                }
+                out.automatic.extend(self.moves(&ahead, movers));
+            }
         }
         let moves = out.automatic.len();
         for (kind, name) in STEPS {
