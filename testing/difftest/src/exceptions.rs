@@ -135,18 +135,21 @@ pub const LIST: &[Exception] = &[
     },
     Exception {
         row: "KV-40",
-        what: "a stream sorted by something else than keys sorts each piece by itself, and counts on from its last key",
-        against: BEFORE_3_6,
+        what: "etcd sorts each piece of a stream by itself, and counts on from its last key; Ferrite refuses a second piece",
+        against: ALL,
         apply: |context, ferrite, etcd| {
             if let Call::Streamed(request) = context.call
                 && request.sort_target != 0
-                && let (Answer::Range(ferrite_response), Answer::Range(etcd_response)) =
-                    (ferrite, etcd)
-                && (etcd_response.count > STREAM_FIRST || etcd_response.more)
+                && let Answer::Range(expected) = etcd
             {
-                for response in [ferrite_response, etcd_response] {
-                    response.kvs.clear();
-                    (response.count, response.more) = (0, false);
+                match ferrite {
+                    Answer::Range(response) if response.more => expected.count = response.count,
+                    Answer::Refused { message, .. }
+                        if message.ends_with("sort orders") && expected.count >= STREAM_FIRST =>
+                    {
+                        *etcd = ferrite.clone();
+                    }
+                    _ => {}
                 }
             }
         },

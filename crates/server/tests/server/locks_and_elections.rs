@@ -14,7 +14,7 @@ use ferrite_proto::v3electionpb::{
     ResignRequest,
 };
 use ferrite_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
-use ferrite_testkit::calls::{grant, revoke};
+use ferrite_testkit::calls::{self, grant, revoke};
 use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -371,6 +371,16 @@ async fn election_calls_give_the_expected_results() {
 async fn elections_behave_as_in_etcd() {
     let ferrite = elections(ServerKind::Ferrite).await;
     assert_eq!(ferrite, elections(ServerKind::Etcd).await);
+}
+
+#[tokio::test]
+async fn a_campaign_without_its_lease_deletes_a_key_that_was_put_for_it() {
+    let cluster = Cluster::builder().start().await;
+    let client = client_without_timeout(&cluster, 0);
+    calls::put(&client, "e/a", "by hand").await;
+    let status = campaign(&client, "e", 0xa, "other").await.unwrap_err();
+    assert_eq!(status.message(), "etcdserver: requested lease not found");
+    assert_eq!(contenders(&client, "e").await, []);
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@
 //! contender waits for the key just before its own, so that a release wakes one contender and not all.
 
 use bytes::Bytes;
+use ferrite_mvcc::RequestError;
 use ferrite_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use ferrite_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use ferrite_proto::etcdserverpb::request_op::Request as Op;
@@ -124,8 +125,12 @@ impl Entered {
         work: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
         let done = gone.unless(work).await;
-        if done.is_err() {
-            let deletion = match self.deletes_first {
+        if let Err(error) = &done {
+            // No call can use the key without its lease.
+            let lacks_lease = error
+                .message()
+                .ends_with(&RequestError::LeaseNotFound.to_string());
+            let deletion = match self.deletes_first || lacks_lease {
                 true => self.contender.if_own(self.contender.deletion()),
                 false => self.contender.deletion_unless_first(prefix),
             };
