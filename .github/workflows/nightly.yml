@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [1, 2, 3, 4, 5, 6]
+        tests: [simulator, --part=1/6, --part=2/6, --part=3/6, --part=4/6, --part=5/6, --part=6/6]
     env:
       CARGO_INCREMENTAL: "0"
       CARGO_PROFILE_DEV_DEBUG: "0"
@@ -39,7 +39,36 @@ jobs:
           python-version: "3.11"
       - uses: mamba-org/setup-micromamba@v2
       # Each run chooses new seeds, and prints them.
-      - run: sudo --preserve-env env "PATH=$PATH" cargo xtask test --long --part ${{ matrix.part }}/6
+      - run: sudo --preserve-env env "PATH=$PATH" cargo xtask test --long ${{ matrix.tests }}
+        # A run that hangs leaves time for the next step.
+        timeout-minutes: 335
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: long-${{ strategy.job-index }}
+          path: |
+            target/*.log
+            testing/fuzz/regressions
+
+  # A hosted runner cannot run a kubelet. The variable has the label of a runner that can, and whose jobs run as root.
+  kubelet:
+    if: vars.KUBELET_RUNNER != ''
+    runs-on: ${{ vars.KUBELET_RUNNER }}
+    timeout-minutes: 350
+    steps:
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: actions/setup-go@v5
+        with:
+          go-version-file: testing/testkit/foreign/suites/go.mod
+      - uses: mamba-org/setup-micromamba@v2
+      - run: |
+          cargo xtask node-tools
+          cargo xtask test --all helm::
+          cargo xtask test --long helm::
+          cargo xtask test --long kubeadm_upgrade::
 
   quick:
     runs-on: ${{ matrix.runner }}

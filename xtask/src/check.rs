@@ -51,7 +51,13 @@ impl Check {
         match self {
             Self::Formatting => run_visible(cargo().args(["fmt", "--all", "--check"])),
             Self::Lints => {
-                run_visible(workspace("clippy").args(["--all-targets", "--", "-D", "warnings"]))
+                // Only the long runs build the simulator with its injected bugs.
+                run_visible(workspace("clippy").args(["--features", "mutations"]).args([
+                    "--all-targets",
+                    "--",
+                    "-D",
+                    "warnings",
+                ]))
             }
             Self::Docs => run_visible(
                 workspace("doc")

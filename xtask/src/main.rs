@@ -40,7 +40,7 @@ enum What {
         /// Install missing system packages with apt-get; the default if the variable CI is set
         #[arg(long, requires = "tier")]
         install: bool,
-        /// Run only this part of the tests, such as 2/6; the first one also runs the simulator
+        /// Run only this part of the tests, such as 2/6; the word "simulator" runs what is in no part
         #[arg(long, value_name = "K/N", default_value = "1/1", requires = "long")]
         part: Part,
         /// Number of failures in earlier steps, which the last line includes

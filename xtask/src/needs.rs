@@ -52,6 +52,8 @@ enum InCi {
     Optional,
     /// Required if the clone has this commit.
     WithCommit(&'static str),
+    /// Required on a machine that can run a node of Kubernetes.
+    OnNodeMachine,
 }
 
 #[rustfmt::skip]
@@ -66,7 +68,7 @@ const NEEDS: &[(&str, InCi, Source)] = &[
     (oracle::V3_4, InCi::Optional, Source::Download(oracle::V3_4_PROGRAM, oracle::v3_4)),
     (kubernetes::VARIABLE, InCi::Optional, Source::Download(kubernetes::DIR, kubernetes::programs)),
     ("FERRITE_HELM", InCi::Required, Source::Download(tools::HELM_PROGRAM, || tools::HELM.provide())),
-    ("kubelet", InCi::Optional, Source::Custom(node_tools::are_usable, node_tools::provide)),
+    ("kubelet", InCi::OnNodeMachine, Source::Custom(node_tools::are_usable, node_tools::provide)),
     ("FERRITE_PROMTOOL", InCi::Optional, Source::Download(tools::PROMTOOL_PROGRAM, tools::promtool)),
     (previous::V0_1.variable, InCi::WithCommit(previous::V0_1.commit), Source::Download(previous::V0_1.program, || previous::program(previous::V0_1))),
     (previous::V0_2.variable, InCi::WithCommit(previous::V0_2.commit), Source::Download(previous::V0_2.program, || previous::program(previous::V0_2))),
@@ -170,6 +172,7 @@ pub fn is_required_in_ci(name: &str) -> bool {
         InCi::Required => true,
         InCi::Optional => false,
         InCi::WithCommit(commit) => previous::is_in_clone(commit),
+        InCi::OnNodeMachine => node_tools::check_machine().is_ok(),
     })
 }
 

@@ -60,7 +60,7 @@ fn dir() -> PathBuf {
     target_dir().join("node-tools")
 }
 
-fn check_machine() -> Result<()> {
+pub(crate) fn check_machine() -> Result<()> {
     for (what, test) in REQUIREMENTS {
         let mut command = Command::new("unshare");
         command.args(["--net", "--cgroup", "--pid", "--fork", "--mount-proc"]);

@@ -9,6 +9,7 @@ use xtask::tools;
 const MANIFEST: &str = r#"
 package = { name = "ferrite-server", version = "0.1.0", edition = "2024", license = "MIT" }
 features.failpoints = []
+features.mutations = []
 profile.suite.inherits = "dev"
 [workspace]
 "#;

@@ -85,6 +85,12 @@ fn run(options: &Options, summary: &mut Summary) -> Result<()> {
         say(needs::ANNOUNCEMENT);
     }
     let (mut needs, build) = (Needs::default(), selection.build());
+    if selection.has_simulator() && !is_whole_tier {
+        Suite::new(tier, build, &mut needs)
+            .simulator()?
+            .finish(summary);
+        return Ok(());
+    }
     // Building and downloading each leave a core idle for minutes, so they run side by side.
     let programs = std::thread::scope(|scope| {
         if tier == Tier::All && is_whole_tier {
@@ -106,8 +112,7 @@ fn run(options: &Options, summary: &mut Summary) -> Result<()> {
         suite.doctests()?.finish(summary);
     }
     let check = options.with_check.then(|| suite.check());
-    let simulates = tier == Tier::Long && is_whole_tier && selection.part.is_first();
-    let simulator = simulates.then(|| suite.simulator());
+    let simulator = selection.has_simulator().then(|| suite.simulator());
     let failures = timed("running the tests", || {
         suite.tests(&batches, nextest.as_ref(), summary)
     });

@@ -19,7 +19,7 @@ pub const LONG_VARIABLES: [(&str, &str); 7] = [
 ];
 
 /// The tests that read these variables or take a fresh seed: the path of their program, and a word of their names.
-const SCALABLE: [(&str, &str); 12] = [
+const SCALABLE: [(&str, &str); 15] = [
     (
         "crates/controller/tests/simulation",
         "stays_safe_and_settles",
@@ -33,7 +33,13 @@ const SCALABLE: [(&str, &str); 12] = [
     ("testing/fuzz/tests", ""),
     ("testing/shuttle_tests/tests", ""),
     ("testing/testkit/tests/faults", "survives_"),
+    ("testing/testkit/tests/processes", "a_witness_serves_"),
     ("testing/testkit/tests/processes", "kill_9"),
+    (
+        "testing/testkit/tests/processes",
+        "pauses_around_the_election",
+    ),
+    ("testing/testkit/tests/processes", "random_damage_is_"),
     ("testing/testkit/tests/processes", "watch_guarantees::"),
 ];
 
@@ -53,13 +59,6 @@ pub enum Tier {
 pub struct Part {
     index: usize,
     count: usize,
-}
-
-impl Part {
-    /// Whether it runs the steps that are no tests.
-    pub(super) fn is_first(self) -> bool {
-        self.index == 0
-    }
 }
 
 impl FromStr for Part {
@@ -94,6 +93,15 @@ impl Selection {
             (Tier::Quick, None) => Build::Quick,
             _ => Build::Whole,
         }
+    }
+
+    /// Whether the optimised simulator runs. It takes hours, so it is in none of several parts, and has a word of its own.
+    pub(super) fn has_simulator(&self) -> bool {
+        self.tier == Tier::Long
+            && self
+                .word
+                .as_ref()
+                .map_or(self.part.count == 1, |word| word == "simulator")
     }
 
     fn contains(&self, program: &Program, test: &str, reason: Option<&str>) -> bool {
@@ -191,6 +199,21 @@ enum Decision {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_simulator_runs_with_the_whole_tier_or_by_its_word() {
+        let runs = |word: Option<&str>, part: &str| {
+            let (word, part) = (word.map(str::to_owned), part.parse().unwrap());
+            Selection {
+                tier: Tier::Long,
+                word,
+                part,
+            }
+            .has_simulator()
+        };
+        assert!(runs(None, "1/1") && runs(Some("simulator"), "1/1"));
+        assert!(!runs(None, "1/6") && !runs(Some("helm::"), "1/1"));
+    }
 
     #[test]
     fn the_paths_of_scalable_tests_exist() {
