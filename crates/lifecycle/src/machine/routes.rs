@@ -244,11 +244,10 @@ impl Machine {
             let urls = standing.place(*id).filter(|_| is_open);
             (*id, urls.cloned().unwrap_or_default())
         };
-        let ids = standing
-            .listing
-            .places
-            .keys()
-            .chain(&standing.listing.removed);
+        // Raft counts a removed voter until this member has applied the removal, so only a move closes its route earlier.
+        let is_moving = has_moved || !standing.agreed.is_empty();
+        let removed = standing.listing.removed.iter().filter(|_| is_moving);
+        let ids = standing.listing.places.keys().chain(removed);
         ids.filter(|id| **id != own_id).map(route).collect()
     }
 }

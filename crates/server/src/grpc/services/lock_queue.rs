@@ -113,7 +113,7 @@ pub struct Entered {
 
 impl Entered {
     /// Runs `work` until the call ends. Unless it succeeds, leaves the queue: the key would take its turn later. A key that
-    /// another call may use stays if it is first.
+    /// another call may use stays if it is first, unless the lease does not exist.
     ///
     /// # Errors
     /// Returns the error of `work`, or code Canceled.
@@ -126,7 +126,6 @@ impl Entered {
     ) -> Result<T, Status> {
         let done = gone.unless(work).await;
         if let Err(error) = &done {
-            // No call can use the key without its lease.
             let lacks_lease = error
                 .message()
                 .ends_with(&RequestError::LeaseNotFound.to_string());

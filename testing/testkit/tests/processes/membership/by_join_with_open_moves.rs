@@ -1,4 +1,4 @@
-//! Members that were killed during a move of all voters. Those moments are short, so the tests write the records that they leave.
+//! Members that were killed during a move of all voters or a change of the membership. Those moments are short, so the tests write the records that they leave.
 
 use ferrite_datadir::disk::Disk;
 use ferrite_datadir::{orders_file, record_file};
@@ -47,8 +47,12 @@ fn open_move(cluster: &Cluster, at: usize, digest: u64) {
     record.standing.agreed = places.into();
     record.standing.agreed_at = Some(Default::default());
     record.standing.moves = vec![digest];
+    write_record(cluster, at, &record);
+}
+
+fn write_record(cluster: &Cluster, at: usize, record: &Record) {
     let path = cluster.member(at).data_dir().join("member/orders");
-    record_file::write(&Disk::real(), &path, &record, true).expect("the record is written");
+    record_file::write(&Disk::real(), &path, record, true).expect("the record is written");
 }
 
 #[tokio::test]
@@ -167,4 +171,26 @@ async fn two_voters_move_during_the_promotion_of_a_third() {
 #[tokio::test]
 async fn a_learner_enters_the_move_that_has_promoted_it() {
     move_during_promotion(3).await;
+}
+
+#[tokio::test]
+async fn a_removed_voter_votes_for_members_that_have_only_heard_of_its_removal() {
+    let _shared = beside_others().await;
+    let (cluster, all) = (machines(4).build(), [0, 1, 2, 3]);
+    start(&cluster, &all, &["--auto-init", "--cluster-size=4"]);
+    vote(&cluster, &all).await;
+    await_standing(&cluster, &all, |it| it.listing.voters.len() == 4).await;
+    kill(&cluster, &all);
+    let removed = record(&cluster, 3).owner.expect("an owner").member_id;
+    for at in [1, 2] {
+        let mut record = record(&cluster, at);
+        let listing = &mut record.standing.listing;
+        listing.index += 100;
+        listing.places.remove(&removed);
+        listing.voters.remove(&removed);
+        listing.removed.insert(removed);
+        write_record(&cluster, at, &record);
+    }
+    start(&cluster, &[1, 2, 3], &["--cluster-size=4"]);
+    put_until_accepted(&cluster.client(1), "key").await;
 }
