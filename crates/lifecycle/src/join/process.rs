@@ -98,7 +98,10 @@ impl<'a> Process<'a> {
     /// Whether the other process has an open move that is unknown to this one, and that has not needed its agreement.
     pub(crate) fn is_late_for_move_of(&self, other: &Process<'_>) -> bool {
         let (own, its) = (&self.standing, &other.standing);
-        let was_needed = own.listing.voters.contains(&self.id) && its.agreed.contains_key(&self.id);
+        let began_without =
+            |it: &Listing| it.voters.contains(&other.id) && !it.voters.contains(&self.id);
+        let was_needed = own.listing.voters.contains(&self.id)
+            && !its.listing_before.as_ref().is_some_and(began_without);
         its.open_digest().is_some() && !own.has_moves_of(its) && !was_needed
     }
 
