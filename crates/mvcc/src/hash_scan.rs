@@ -205,7 +205,13 @@ impl HashScan {
         let is_visible_at = |at| !version.tombstone && history.at(at) == Some(version);
         // The search in the key's versions is skipped where its result changes nothing.
         let is_undecided = !self.has_keys || version.main <= self.compacted;
-        let is_visible = is_undecided && is_visible_at(self.revision);
+        // A key that the hash's own revision has deleted counts as deleted in etcd, even if that revision has put it again.
+        let is_put_again = || {
+            let earlier = history.before(version.revision());
+            version.main > self.compacted
+                && earlier.is_some_and(|it| it.tombstone && it.main == self.revision)
+        };
+        let is_visible = is_undecided && is_visible_at(self.revision) && !is_put_again();
         let is_last_tombstone = version.tombstone && version.main == self.revision;
         self.has_keys |= is_visible;
         self.ends_with_deletion |= is_last_tombstone;

@@ -117,3 +117,18 @@ fn hashes_equal_etcds_whatever_the_physical_state() {
         });
     }
 }
+
+/// The expected hash is that of etcd 3.7.5.
+#[test]
+fn a_key_that_one_revision_deletes_and_puts_is_hashed_as_in_etcd() {
+    let mut member = Member::with(OPTIONS);
+    member.put("01f5/c", "5141695386701737239");
+    member.put("01f5/c", "2380783991016978413");
+    member.put("01f5/d", "10394475914912753115");
+    let mut txn = member.store.write();
+    txn.delete_range(&[0], &[0xff], &mut member.leases);
+    txn.put(b"01f5/d", b"14655478951308397859", 0, &mut member.leases);
+    txn.end();
+    member.store.compact(3).expect("a compaction");
+    assert_eq!(member.store.hash_kv(5).expect("a hash").hash, 2_027_274_097);
+}
