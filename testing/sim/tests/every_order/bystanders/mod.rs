@@ -88,7 +88,7 @@ impl Process {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct State {
-    /// The original voters come first, and the learner comes last.
+    /// The real voters come first, and the learner comes last.
     processes: Vec<Process>,
     has_firewall: bool,
     /// The move of [`Scene::MoveDuring`] has still to happen.
