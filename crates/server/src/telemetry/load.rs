@@ -239,7 +239,9 @@ mod tests {
         assert_eq!(report.total.map(|load| load.requests), Some(100_900));
         assert_eq!(report.keys[0].name, "/app/hot/key");
         assert_eq!(report.prefixes[0].name, "/app/hot/");
-        assert_eq!(report.keys[0].load.map(|load| load.requests), Some(900));
+        // The hashes are random, so the flood can replace the row until it has gained weight.
+        let counted = report.keys[0].load.map_or(0, |load| load.requests);
+        assert!((880..=900).contains(&counted), "{counted}");
         assert_eq!(report.clients[1].prefix, "/app/hot/");
     }
 
