@@ -16,7 +16,8 @@ use crate::kind::Kind;
 use crate::machine::Machine;
 use crate::{api_server, first_seed, named, net};
 
-/// A restart would hide a leak. So after the first quarter of the time, only these faults happen.
+/// A restart would hide a leak, and a restarted member needs almost an hour to reach its usual size. So after the first twelfth
+/// of the time, only these faults happen.
 const FAULTS_WITHOUT_RESTART: &str = "isolated_member unheard_member deaf_member cut_link every_member_alone unplugged_machine \
     lossy_links narrow_link late_messages pause hanging_disk slow_disk transfer transfer_before_late_messages";
 /// The time without faults before each sample.
@@ -87,7 +88,7 @@ fn start_backup(mut command: Command, folder: &Path) -> Process {
     Process(command.spawn().expect("the backup starts"))
 }
 
-/// Runs the load and the faults. Returns what has grown from the third sixth of the time to the last one.
+/// Runs the load and the faults. Returns what has grown in the second half of the time, from its first third to its last one.
 fn soak(run: &mut Run, time: Duration) -> Result<Vec<Anomaly>, Anomaly> {
     let cluster = &mut run.cluster;
     // The driver tells by this client's writes that the cluster has recovered.
@@ -108,7 +109,7 @@ fn soak(run: &mut Run, time: Duration) -> Result<Vec<Anomaly>, Anomaly> {
     while let Some(samples) =
         sixths.get_mut((6 * origin.elapsed().as_secs() / time.as_secs()) as usize)
     {
-        run.random_round(if origin.elapsed() < time / 4 {
+        run.random_round(if origin.elapsed() < time / 12 {
             &all
         } else {
             &without_restart
@@ -128,7 +129,7 @@ fn soak(run: &mut Run, time: Duration) -> Result<Vec<Anomaly>, Anomaly> {
     let mut leaks = Vec::new();
     for (at, machine) in run.cluster.machines.iter().enumerate() {
         for (resource, name) in RESOURCES.iter().enumerate() {
-            let [before, after] = [2, 5]
+            let [before, after] = [3, 5]
                 .map(|sixth| median(sixths[sixth].iter().map(|it| it[at][resource]).collect()));
             let text = format!("{machine}: from {before} to {after} {name}");
             eprintln!("{text}");
