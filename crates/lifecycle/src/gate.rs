@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ferrite_membership::Cluster;
-use ferrite_proto::MemberId;
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 use crate::generation::Generation;
 use crate::history::Introduction;
@@ -32,6 +32,7 @@ pub struct Gate {
     /// It stays out of its cluster.
     pub(crate) is_closed: bool,
     pub(crate) restraint: Restraint,
+    pub(crate) committed: Option<(Term, LogIndex)>,
     pub(crate) routes: Places,
     /// The digest of its `--initial-cluster-token`, or 0.
     pub(crate) token: u64,
@@ -61,6 +62,14 @@ impl Gate {
     /// What raft must not do.
     pub fn restraint(&self) -> Restraint {
         self.restraint
+    }
+
+    /// The entry at which the member's listing was applied, perhaps by another member. Raft commits it if the log holds it.
+    ///
+    /// In any quorum of the listing's voters, the one with the newest log holds that entry. So that voter counts the votes by the same
+    /// membership from which the routes and the moves follow.
+    pub fn committed(&self) -> Option<(Term, LogIndex)> {
+        self.committed
     }
 
     /// The URLs at which a member with this applied membership reaches another one.

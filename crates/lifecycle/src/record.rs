@@ -59,6 +59,8 @@ impl Record {
 pub struct Listing {
     /// An index at which the membership was applied.
     pub index: LogIndex,
+    /// The term of the entry at that index, or 0 if it is unknown.
+    pub term: Term,
     /// The peer URLs of all members.
     pub places: Places,
     /// The members that vote.
@@ -71,6 +73,7 @@ impl Listing {
     pub(crate) fn of(cluster: &Cluster, index: LogIndex) -> Listing {
         Listing {
             index,
+            term: Term::ZERO,
             places: cluster
                 .members
                 .values()

@@ -7,6 +7,7 @@ use ferrite_proto::{LogIndex, MemberId, Term};
 use crate::confchange::codec::ConfChangeLike;
 use crate::config::Config;
 use crate::error::Error;
+use crate::log::EntryId;
 use crate::message::{
     self, LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, NONE, is_local_msg, is_local_target,
     is_response_msg, new_message,
@@ -310,6 +311,13 @@ impl<S: Storage> RawNode<S> {
     /// Sets the members that count in no majority.
     pub fn set_unconfirmed(&mut self, unconfirmed: crate::quorum::Unconfirmed) {
         self.raft.set_unconfirmed(unconfirmed);
+    }
+
+    /// Commits an entry that another member has applied, if the log holds it. A leader commits only by its own count.
+    pub fn learn_commit(&mut self, term: Term, index: LogIndex) {
+        if !self.is_leader() {
+            self.raft.log.maybe_commit(EntryId { term, index });
+        }
     }
 
     /// Forgets the vote and the acknowledgements of another member, because a different process has taken its ID.

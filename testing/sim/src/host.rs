@@ -111,7 +111,7 @@ impl Host for SimulatedHost<'_> {
     fn follow(&self, gate: &Gate) {
         if self.member.config.join.is_some() {
             self.network
-                .push(self.at, Input::Restraint(gate.restraint()));
+                .push(self.at, Input::Gate(Box::new(gate.clone())));
         }
     }
 

@@ -390,9 +390,7 @@ impl Member {
         stages
             .apply
             .limit_buffers(plan.batch_bytes, plan.batch_bytes.saturating_mul(2));
-        stages
-            .raft
-            .set_restraint(self.supervisor.gate().restraint());
+        stages.raft.follow_gate(&self.supervisor.gate());
         let publisher = stages.apply.publisher().clone();
         self.running = Some(Running {
             durable_max: stages.log.durable_index(),

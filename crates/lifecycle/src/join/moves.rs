@@ -82,6 +82,17 @@ impl<'a> Sight<'a> {
         })
     }
 
+    /// Whether this member and the other process both have an open move, and could complete one together.
+    /// Their digests need not be equal, because they may have agreed under different listings.
+    pub(super) fn moves_with(&self, other: &Process<'_>) -> bool {
+        let (own, its) = (&self.own.standing, &other.standing);
+        own.open_digest().is_some()
+            && its.open_digest().is_some()
+            && its.listing.continues(&own.listing)
+            && !self.own.has_run_apart_from(other)
+            && self.claimants(other.id).any(|it| it.urls == other.urls)
+    }
+
     /// The moves that this member takes from a peer. Members with one leader have one log, and so one past.
     ///
     /// The leader's list counts. A member without a list may have lost its file, and so it takes that of a follower too.

@@ -146,13 +146,24 @@ impl<'a> Sight<'a> {
                 .iter()
                 .any(|it| it.id == id && self.own.lists(it) && !it.accepts(&self.own))
         };
+        let own = &self.own.standing;
+        // A listed voter has a leader later in the same log, so the voters that it has left behind can elect none.
+        let has_gone_on = |it: &Process<'_>| {
+            self.own.lists(it)
+                && own.listing.voters.contains(&it.id)
+                && it.running.is_led()
+                && it.joins()
+                && !it.is_older()
+                && it.standing.moves == own.moves
+                && it.standing.listing.index > own.listing.index
+                && it.standing.listing.continues(&own.listing)
+        };
         self.has_leader
             || self.peers().any(|it| it.running.is_led())
-            || self
-                .own
-                .standing
+            || (own
                 .listing
                 .is_quorum(|id| self.is_occupied(id) && !has_left(id))
+                && !self.others.iter().any(has_gone_on))
     }
 
     /// The instances that ask for the place of a process which is still there.
@@ -200,17 +211,11 @@ impl<'a> Sight<'a> {
         let is_apart = |it: &Process<'_>| {
             it.has_run_apart_from(&self.own) && !self.own.is_late_for_move_of(it)
         };
-        // Raft may need a removed voter until one of the other voters has applied the removal.
-        let removes_early = |it: &Process<'_>| {
-            let its = &it.standing.listing;
-            !its.voters.contains(&it.id) && !own.listing.voters.is_disjoint(&its.removed)
-        };
         let newer = || {
             self.others
                 .iter()
                 // The listing of an open move mixes old and new addresses, so only the members of that move may have it.
                 .filter(|it| it.standing.agreed.is_empty() || !is_apart(it))
-                .filter(|it| !removes_early(it))
                 .filter(|it| !self.has_leader && it.standing.listing.index > own.listing.index)
         };
         // etcd states no index, so it can only name the process to believe.
@@ -242,7 +247,12 @@ impl<'a> Sight<'a> {
                     .is_quorum(|id| !newer().any(|it| it.id == id && agrees(it)))
         };
         newer()
-            .filter(|it| follows(*it) || is_confirmed(it) || injected_bug!("newest-is-believed"))
+            .filter(|it| {
+                follows(*it)
+                    || self.moves_with(it)
+                    || is_confirmed(it)
+                    || injected_bug!("newest-is-believed")
+            })
             .max_by_key(|it| (self.own.lists(it), it.standing.listing.index))
     }
 
@@ -254,9 +264,14 @@ impl<'a> Sight<'a> {
         // A mover may have missed a `member update`. It belongs to no cluster that it could be taken from.
         let was_updated =
             self.own.is_misplaced() && its.place(self.own.id).is_some() && its.moves == own.moves;
+        // No voter takes a learner's digest, so a learner's move counts only from its first entry on.
+        let has_moves = match own.listing.voters.contains(&self.own.id) {
+            true => its.has_moves_of(own),
+            false => !self.own.has_run_apart_from(other),
+        };
         (other.accepts(&self.own) || was_updated)
             && its.listing.continues(&own.listing)
-            && (its.has_moves_of(own) || injected_bug!("moves-are-not-compared"))
+            && (has_moves || injected_bug!("moves-are-not-compared"))
     }
 
     /// A voter of the agreed move that has a leader without that agreement. It has completed the move, or the move has never begun.

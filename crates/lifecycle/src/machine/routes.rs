@@ -31,7 +31,7 @@ impl Machine {
             (self.record.testimony, self.record.is_outgrown) = Default::default();
         }
         self.record.is_restored &= seen.settled_leader().is_none();
-        self.note_listing(self.listing(seen.id(), &seen.cluster, seen.applied.1));
+        self.note_listing(self.listing(seen.id(), &seen.cluster, seen.applied));
         let (standing, own_urls) = (&mut self.record.standing, &self.settings.peer_urls);
         let has_arrived = standing
             .agreed
@@ -205,6 +205,11 @@ impl Machine {
                 true => Restraint::NoLeadership,
                 false => Restraint::None,
             };
+            // A learner may have the listing of a drill, whose terms and indexes name other entries.
+            let listing = &standing.listing;
+            gate.committed = (listing.voters.contains(&id)
+                && !injected_bug!("listing-commits-nothing"))
+            .then_some((listing.term, listing.index));
             gate.considered = self.run.considered;
             let recorded =
                 |(id, urls): (_, &Vec<_>)| (id, self.stored.orders.generations.of(id, urls));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_membership::Cluster;
-use ferrite_proto::LogIndex;
+use ferrite_proto::{LogIndex, Term};
 
 use super::state::{Machine, Phase};
 use crate::answer::{Answer, Answers, Plan, Request, Starting};
@@ -324,7 +324,7 @@ impl Machine {
             owner: Some(identity),
             ..record
         };
-        self.note_listing(self.listing(identity.member_id, cluster, index));
+        self.note_listing(self.listing(identity.member_id, cluster, (Term::ZERO, index)));
         self.record.standing.arrive(
             identity.member_id,
             &self.settings.peer_urls,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ferrite_injected_bugs::invariant;
 use ferrite_membership::Cluster;
-use ferrite_proto::{LogIndex, MemberId};
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 use super::contacts::Contacts;
 use super::event::{Call, Outsider, Settings, View};
@@ -266,17 +266,22 @@ impl Machine {
     }
 
     /// The newer one of an applied membership and the recorded listing. The log of a newcomer begins before its own addition.
-    pub(super) fn listing(&self, id: MemberId, cluster: &Cluster, index: LogIndex) -> Listing {
+    pub(super) fn listing(
+        &self,
+        id: MemberId,
+        cluster: &Cluster,
+        (term, index): (Term, LogIndex),
+    ) -> Listing {
         let (applied, recorded) = (Listing::of(cluster, index), &self.record.standing.listing);
         match index >= recorded.index && (applied.knows(id) || !recorded.knows(id)) {
-            true => applied,
+            true => Listing { term, ..applied },
             false => recorded.clone(),
         }
     }
 
     pub(super) fn standing(&self, seen: &Observation) -> Standing {
         Standing {
-            listing: self.listing(seen.id(), &seen.cluster, seen.applied.1),
+            listing: self.listing(seen.id(), &seen.cluster, seen.applied),
             ..self.record.standing.clone()
         }
     }

@@ -27,7 +27,7 @@ impl Node {
     /// Tells the transport and raft what the gate allows.
     pub fn follow_gate(&self, gate: &ferrite_lifecycle::gate::Gate) {
         self.transport().set_routes(gate.routes().clone());
-        self.0.links.raft.push(Input::Restraint(gate.restraint()));
+        self.0.links.raft.push(Input::Gate(Box::new(gate.clone())));
     }
 
     /// Counts the transfers of an earlier run, which are forgotten after this many ticks.

@@ -67,7 +67,7 @@ impl Node {
         let disk = recovered.disk.clone();
         let mut stages = assemble(&config, recovered, nonce, nonce >> 1, now)?;
         let gate = keeper.gate();
-        stages.raft.set_restraint(gate.restraint());
+        stages.raft.follow_gate(&gate);
         let applier = stages.apply.applier();
         let (store, auth) = (Arc::clone(applier.store()), applier.auth().view().clone());
         threads::apply::set_version_metric(&config.metrics, applier.cluster());

@@ -10,6 +10,7 @@ mod admission;
 mod bootstrap;
 mod bystanders;
 mod copies;
+mod left_behind;
 mod logs;
 mod member;
 mod recovery;
@@ -197,6 +198,9 @@ fn the_checker_finds_each_way_to_believe_a_bystander() {
     ] {
         finds(bug, || Bystanders::new(scene, voters));
     }
+    finds("listing-commits-nothing", || {
+        Bystanders::with_learner(Scene::MoveDuring(Operation::Removal(MemberId(2)), 3), 3)
+    });
     finds("listing-leaves-its-move", || {
         Bystanders::with_learner(Scene::MoveDuring(Operation::Promotion, 3), 3)
     });

@@ -1,7 +1,7 @@
 //! Elections and transfers of the leadership that this member begins, and the state that it publishes about them.
 
 use ferrite_injected_bugs::injected_bug;
-use ferrite_lifecycle::gate::Restraint;
+use ferrite_lifecycle::gate::{Gate, Restraint};
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId};
 use ferrite_raft::StateRole;
@@ -160,15 +160,18 @@ impl<R> RaftStage<R> {
         };
     }
 
-    /// Sets what this member must not do in elections. A leader that is restrained steps down.
-    pub fn set_restraint(&mut self, restraint: Restraint) {
-        self.restraint = restraint;
-        if restraint != Restraint::None {
+    /// Takes what the gate says about elections. A leader that is restrained steps down.
+    pub fn follow_gate(&mut self, gate: &Gate) {
+        (self.restraint, self.listed_commit) = (gate.restraint(), gate.committed());
+        if gate.is_held() {
             self.raw.set_campaign_allowed(false);
         }
     }
 
     pub(super) fn tick_leadership(&mut self) {
+        if let Some((term, index)) = self.listed_commit {
+            self.raw.learn_commit(term, index);
+        }
         // A witness does not acknowledge the removal of the leader.
         if !self.witnesses.ids.is_empty()
             && self.witnesses.own_removal > Some(self.leadership.committed)

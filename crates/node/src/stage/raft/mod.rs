@@ -28,7 +28,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ferrite_apply::AppliedPosition;
 use ferrite_injected_bugs::{injected_bug, invariant, rare_branch};
-use ferrite_lifecycle::gate::Restraint;
+use ferrite_lifecycle::gate::{Gate, Restraint};
 use ferrite_lifecycle::join::addresses::Addresses;
 use ferrite_membership::Cluster;
 use ferrite_proto::raftpb::{
@@ -173,8 +173,8 @@ pub enum Input<R> {
         /// Whether the member received it.
         ok: bool,
     },
-    /// What the member must not do in elections from here on.
-    Restraint(Restraint),
+    /// What the member's gate says from here on.
+    Gate(Box<Gate>),
     /// Precedes a tick while the database is written or read, with the index that the apply stage has reached.
     DatabaseBusy(LogIndex),
     /// One tick has passed.
@@ -322,6 +322,8 @@ pub struct RaftStage<R> {
     /// The members whose messages are dropped; see [`Self::ignore_members`].
     ignored: BTreeSet<MemberId>,
     restraint: Restraint,
+    /// See [`Gate::committed`].
+    listed_commit: Option<(Term, LogIndex)>,
     /// See [`Self::set_untouched`].
     is_untouched: bool,
     fault_told: bool,
@@ -366,6 +368,7 @@ impl<R> RaftStage<R> {
             read_context,
             ignored: BTreeSet::new(),
             restraint: Restraint::None,
+            listed_commit: None,
             is_untouched: false,
             fault_told: false,
         }
@@ -553,7 +556,7 @@ impl<R> RaftStage<R> {
             Input::DatabaseDurable { index, conf_state } => self.durable(index, conf_state),
             Input::TransferLeader(to) => self.transfer_to(to),
             Input::TransferDebt(ticks) => self.set_transfer_debt(ticks),
-            Input::Restraint(restraint) => self.set_restraint(restraint),
+            Input::Gate(gate) => self.follow_gate(&gate),
             Input::HandOver => self.hand_over(),
             Input::SnapshotWaits => self.hand_over_if_stuck(),
             Input::SnapshotArrives(transfer) => {

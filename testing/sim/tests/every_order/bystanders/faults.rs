@@ -4,7 +4,7 @@ use ferrite_lifecycle::rejoin::Change;
 use ferrite_membership::Cluster;
 use ferrite_proto::MemberId;
 
-use super::{Bystanders, LEARNER, Operation, Scene, State};
+use super::{Bystanders, Entry, LEARNER, Operation, Scene, State};
 use crate::search::{Action, Successors};
 
 impl Bystanders {
@@ -41,6 +41,37 @@ impl Bystanders {
                 started,
             ),
         ]
+    }
+
+    /// A leader sends its commit index before it has stored it, so any one member alone may have applied the first leader's change.
+    /// The other members may then have a newer log than that one.
+    pub(super) fn with_one_ahead(&mut self, state: &State) -> Result<Vec<State>, String> {
+        let (leader, count) = (&state.processes[0], state.processes.len());
+        let mut states = Vec::new();
+        if leader.leader != Some(0)
+            || leader.applied == leader.log.len()
+            || self.connected(state, 0).len() < count
+        {
+            return Ok(states);
+        }
+        let replicated = self.replicate(state, 0)?;
+        let write = leader.log.last().map(|it| Entry {
+            change: None,
+            ..*it
+        });
+        for (ahead, newer) in (0..count).flat_map(|at| [(at, None), (at, write)]) {
+            let mut next = replicated.clone();
+            for (at, own) in next.processes.iter_mut().enumerate() {
+                own.applied = if at == ahead {
+                    own.log.len()
+                } else {
+                    leader.applied
+                };
+                own.log.extend(newer.filter(|_| at != ahead));
+            }
+            states.push(next);
+        }
+        Ok(states)
     }
 
     pub(super) fn faults(&mut self, state: &State, at: usize, out: &mut Successors<State>) {

@@ -37,14 +37,16 @@ const REHEARSAL: usize = 99;
 #[derive(Debug, Clone, Copy)]
 enum Kind {
     Round,
+    Commit,
     Replication,
     Election,
     Start,
 }
 
 /// The usual order of the steps. A member looks around before it has a leader again, and a killed one stays away for long.
-const STEPS: [(Kind, &str); 4] = [
+const STEPS: [(Kind, &str); 5] = [
     (Kind::Round, "ends a round"),
+    (Kind::Commit, "commits the entry of its listing"),
     (Kind::Replication, "replicates"),
     (Kind::Election, "is elected"),
     (Kind::Start, "starts"),
@@ -330,6 +332,15 @@ impl Bystanders {
         next
     }
 
+    fn commit(&self, state: &State, at: usize) -> Option<State> {
+        let own = &state.processes[at];
+        let entry = self.machines[own.machine].gate().committed()?;
+        let applied = (own.applied + 1..=own.log.len()).find(|it| own.position(*it) == entry)?;
+        let mut next = state.clone();
+        next.processes[at].applied = applied;
+        Some(next)
+    }
+
     fn elect(&mut self, state: &State, at: usize) -> Option<State> {
         let (own, mut group) = (&state.processes[at], self.connected(state, at));
         let term = group.iter().map(|it| state.processes[*it].term).max()? + 1;
@@ -404,6 +415,7 @@ impl Bystanders {
         Ok(match kind {
             Kind::Election if own.is_up && own.leader.is_none() => self.elect(state, at),
             Kind::Round if own.is_up => Some(self.round(state, at)),
+            Kind::Commit if own.is_up && own.leader != Some(at) => self.commit(state, at),
             Kind::Replication if own.leader == Some(at) => Some(self.replicate(state, at)?),
             Kind::Start if !own.is_up && !own.has_ended => {
                 let mut next = state.clone();
@@ -556,16 +568,7 @@ impl System for Bystanders {
             && state.is_move_due
         {
             out.automatic.extend(self.moves(state, movers));
-            // A leader sends its commit index before it has stored it, so the learner alone may have applied the change.
-            if state.processes[0].leader == Some(0) && self.connected(state, 0).len() == all.len() {
-                let mut ahead = self.replicate(state, 0)?;
-                for (own, before) in ahead.processes.iter_mut().zip(&state.processes) {
-                    own.applied = if own.id == LEARNER {
-                        own.log.len()
-                    } else {
-                        before.applied
-                    };
-                }
+            for ahead in self.with_one_ahead(state)? {
                 out.automatic.extend(self.moves(&ahead, movers));
             }
         }

@@ -4,8 +4,7 @@ use ferrite_datadir::disk::Disk;
 use ferrite_datadir::{orders_file, record_file};
 use ferrite_lifecycle::record::{Record, Standing};
 use ferrite_lifecycle::rejoin::Change;
-use ferrite_proto::MemberId;
-use ferrite_proto::raftpb::{Entry, EntryType};
+use ferrite_proto::raftpb::{Entry, EntryType, HardState};
 use ferrite_testkit::{Cluster, calls, put_until_accepted, requests, wait_until};
 use ferrite_wal::Wal;
 use prost::Message as _;
@@ -94,18 +93,54 @@ async fn a_voter_that_has_missed_the_end_of_a_move_learns_the_membership_without
     put_until_accepted(&cluster.client(5), "later").await;
 }
 
-/// Appends the promotion of a learner to the log of a stopped member, as a leader does before it sends the entry.
-fn append_promotion(cluster: &Cluster, at: usize, learner: MemberId) {
+fn open_log(cluster: &Cluster, at: usize) -> (Wal, Vec<Entry>) {
     let directory = cluster.member(at).data_dir().join("member/wal");
-    let (mut log, _) =
+    let (log, read) =
         Wal::open(&directory, &Default::default(), Default::default()).expect("a log");
-    let entry = Entry {
+    (log, read.entries)
+}
+
+/// Gives two stopped members the newer one of their logs, and the higher one of their terms.
+fn level_logs(cluster: &Cluster, members: [usize; 2]) {
+    let mut logs = members.map(|at| open_log(cluster, at));
+    logs.sort_by_key(|(_, entries)| entries.last().map(|it| (it.term, it.index)));
+    let (newer, term) = (
+        logs[1].1.clone(),
+        logs[0].0.hard_state().term.max(logs[1].0.hard_state().term),
+    );
+    for (mut log, entries) in logs {
+        let shared = entries
+            .iter()
+            .zip(&newer)
+            .take_while(|(own, its)| own == its)
+            .count();
+        let state = HardState {
+            term,
+            ..*log.hard_state()
+        };
+        log.save(Some(&state), &newer[shared..], true)
+            .expect("the entries are written");
+        log.close().expect("the log is closed");
+    }
+}
+
+/// Appends a change to the log of a stopped member, or else an empty entry.
+fn append(cluster: &Cluster, at: usize, change: Option<Change>, is_committed: bool) {
+    let (mut log, _) = open_log(cluster, at);
+    let mut entry = Entry {
         term: log.hard_state().term,
         index: log.last_index() + 1,
-        entry_type: EntryType::EntryConfChange as i32,
-        data: Change::Promote(learner).encode().encode_to_vec().into(),
+        ..Entry::default()
     };
-    log.save(None, &[entry], true)
+    if let Some(change) = change {
+        entry.entry_type = EntryType::EntryConfChange as i32;
+        entry.data = change.encode().encode_to_vec().into();
+    }
+    let committed = HardState {
+        commit: entry.index,
+        ..*log.hard_state()
+    };
+    log.save(is_committed.then_some(&committed), &[entry], true)
         .expect("the entry is written");
     log.close().expect("the log is closed");
 }
@@ -137,11 +172,8 @@ async fn move_during_promotion(learner: usize) {
     await_standing(&cluster, &all, |it| it.listing.places.len() == all.len()).await;
     let leader = cluster.leader().await;
     kill(&cluster, &all);
-    append_promotion(
-        &cluster,
-        leader,
-        record(&cluster, learner).owner.expect("an owner").member_id,
-    );
+    let id = record(&cluster, learner).owner.expect("an owner").member_id;
+    append(&cluster, leader, Some(Change::Promote(id)), false);
     let size = format!("--cluster-size={}", all.len());
     let move_member = |at| {
         start_at(
@@ -193,4 +225,21 @@ async fn a_removed_voter_votes_for_members_that_have_only_heard_of_its_removal()
     }
     start(&cluster, &[1, 2, 3], &["--cluster-size=4"]);
     put_until_accepted(&cluster.client(1), "key").await;
+}
+
+#[tokio::test]
+async fn voters_move_when_only_the_one_with_the_oldest_log_has_applied_a_removal() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(5)).await;
+    await_standing(&cluster, &[0, 1, 2], |it| it.listing.voters.len() == 3).await;
+    kill(&cluster, &[0, 1, 2]);
+    let removed = record(&cluster, 2).owner.expect("an owner").member_id;
+    level_logs(&cluster, [0, 1]);
+    append(&cluster, 0, Some(Change::Remove(removed, None)), true);
+    append(&cluster, 1, Some(Change::Remove(removed, None)), false);
+    append(&cluster, 1, None, false);
+    for at in [0, 1] {
+        start_at(&cluster, at, cluster.member(3 + at).peer_url(), &[]);
+    }
+    put_until_accepted(&cluster.client(1), "after").await;
 }
