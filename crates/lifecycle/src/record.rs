@@ -121,7 +121,7 @@ pub struct Standing {
     pub listing_before: Option<Listing>,
     /// The end of the log at the latest agreement. The addresses can change again before a move is complete.
     pub agreed_at: Option<(Term, LogIndex)>,
-    /// The last move under which the log was written before the latest agreement.
+    /// The last move under which the log was written before the latest agreement, or under which the listing was written.
     pub earlier_move: Option<u64>,
     /// A digest of each move of all voters in its past. Copies of a cluster differ from that cluster by one.
     pub moves: Vec<u64>,
@@ -180,7 +180,15 @@ impl Standing {
         remember(&mut self.moves, digest);
     }
 
-    /// The last move under which a log with this end was written. An agreed move may never begin.
+    /// Notes the move under which another member's listing was written, when this one takes it. Others may take it from here in turn.
+    pub(crate) fn note_written(&mut self, digest: Option<u64>) {
+        let position = |digest| self.moves.iter().position(|it| Some(*it) == digest);
+        if !self.agreed.is_empty() && position(digest) > position(self.earlier_move) {
+            self.earlier_move = digest;
+        }
+    }
+
+    /// The last move under which the listing, or a log with this end, was written. An agreed move may never begin.
     pub(crate) fn written_move(&self, log_end: (Term, LogIndex)) -> Option<u64> {
         match self.agreed.is_empty() || self.agreed_at.is_some_and(|at| log_end > at) {
             true => self.moves.last().copied(),

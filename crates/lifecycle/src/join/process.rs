@@ -86,13 +86,18 @@ impl<'a> Process<'a> {
             .is_some_and(|place| !same_urls(place, &self.urls))
     }
 
-    /// Whether its log has entries of a move of all voters that is not in the past of the other process.
+    /// Whether its log or its listing was written in a move of all voters that is not in the past of the other process.
     ///
     /// A move writes its first entry only when all voters have stored the same digest.
-    pub(super) fn has_run_apart_from(&self, other: &Process<'_>) -> bool {
+    pub(crate) fn has_run_apart_from(&self, other: &Process<'_>) -> bool {
+        self.written_move()
+            .is_some_and(|digest| !other.standing.moves.contains(&digest))
+    }
+
+    /// See [`Standing::written_move`].
+    pub(crate) fn written_move(&self) -> Option<u64> {
         let log_end = self.running.role().map(|it| it.log_end);
-        let written = self.standing.written_move(log_end.unwrap_or_default());
-        written.is_some_and(|digest| !other.standing.moves.contains(&digest))
+        self.standing.written_move(log_end.unwrap_or_default())
     }
 
     /// Whether the other process has an open move that is unknown to this one, and that has not needed its agreement.

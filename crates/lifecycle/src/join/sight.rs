@@ -224,12 +224,17 @@ impl<'a> Sight<'a> {
                 .any(|it| it.running.role().is_none() && it.lists(other))
         };
         let is_lost = !self.has_own_cluster();
-        // Each voter takes part in a move of all voters. So a move that this one lacks has brought a copy of it to its new address.
-        let is_moved_voter =
-            (is_open || self.own.is_misplaced()) && own.listing.voters.contains(&self.own.id);
-        let is_drill = |it: &Process<'_>| is_moved_voter && is_apart(it);
+        // Each voter takes part in a move of all voters, so a move that this one lacks is a drill's. Or the voter has lost its record:
+        // it then still runs in its place, where the leader of that process expects it.
+        let is_in_place = !is_open && !self.own.is_misplaced();
+        let is_drill = |it: &Process<'_>| {
+            own.listing.voters.contains(&self.own.id)
+                && is_apart(it)
+                && !(is_in_place && it.running.is_led())
+        };
         let follows = |it| {
-            (self.own.lists(it) || is_named(it) || (is_lost && !is_drill(it)))
+            (self.own.lists(it) || is_named(it) || is_lost)
+                && !is_drill(it)
                 && self.is_continued_by(it)
         };
         let is_confirmed = |other: &Process<'_>| {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::Cluster;
-use ferrite_proto::{LogIndex, MemberId};
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 use super::state::Machine;
 use crate::answer::{Answers, Running};
@@ -133,7 +133,13 @@ impl Machine {
             self.run.welcoming.clear();
         }
         if its.listing.index > own.standing.listing.index {
-            self.note_listing(its.listing.clone());
+            standing.note_written(informant.written_move());
+            let mut listing = its.listing.clone();
+            // In logs that have parted, the same term and index name different entries.
+            if informant.has_run_apart_from(own) || own.has_run_apart_from(informant) {
+                listing.term = Term::ZERO;
+            }
+            self.note_listing(listing);
         }
     }
 

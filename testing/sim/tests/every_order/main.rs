@@ -10,7 +10,7 @@ mod admission;
 mod bootstrap;
 mod bystanders;
 mod copies;
-mod left_behind;
+mod encounters;
 mod logs;
 mod member;
 mod recovery;
