@@ -64,7 +64,8 @@ impl Gate {
         self.restraint
     }
 
-    /// The entry at which the member's listing was applied, perhaps by another member. Raft commits it if the log holds it.
+    /// The entry at which the member's listing was applied, perhaps by another member. If the log holds it, raft commits the changes
+    /// of the membership up to it.
     ///
     /// In any quorum of the listing's voters, the one with the newest log holds that entry. So that voter counts the votes by the same
     /// membership from which the routes and the moves follow.

@@ -7,7 +7,6 @@ use ferrite_proto::{LogIndex, MemberId, Term};
 use crate::confchange::codec::ConfChangeLike;
 use crate::config::Config;
 use crate::error::Error;
-use crate::log::EntryId;
 use crate::message::{
     self, LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, NONE, is_local_msg, is_local_target,
     is_response_msg, new_message,
@@ -313,11 +312,10 @@ impl<S: Storage> RawNode<S> {
         self.raft.set_unconfirmed(unconfirmed);
     }
 
-    /// Commits an entry that another member has applied, if the log holds it. A leader commits only by its own count.
+    /// Commits the changes of the membership up to an entry that another member has applied, if the log holds that entry.
+    /// A leader commits only by its own count.
     pub fn learn_commit(&mut self, term: Term, index: LogIndex) {
-        if !self.is_leader() {
-            self.raft.log.maybe_commit(EntryId { term, index });
-        }
+        self.raft.learn_commit(term, index);
     }
 
     /// Forgets the vote and the acknowledgements of another member, because a different process has taken its ID.

@@ -99,6 +99,7 @@ impl<'a> Sight<'a> {
     pub(crate) fn shared_moves(&self) -> Option<&Vec<u64>> {
         let leader = |it: &Process<'_>| it.running.role().map(|role| (role.term, role.leader));
         self.peers()
+            .filter(|it| !self.own.distrusts(it))
             .filter(|it| it.running.is_led() && leader(it) == leader(&self.own))
             .filter(|it| {
                 it.leads() || (self.own.standing.moves.is_empty() && it.standing.agreed.is_empty())

@@ -110,6 +110,13 @@ impl<'a> Process<'a> {
         its.open_digest().is_some() && !own.has_moves_of(its) && !was_needed
     }
 
+    /// Whether it is a voter, and lists the other process as a learner. A learner cannot tell a drill from a move that it has missed,
+    /// so anything that it has heard may come from a drill.
+    pub(super) fn distrusts(&self, other: &Process<'_>) -> bool {
+        let Listing { places, voters, .. } = &self.standing.listing;
+        voters.contains(&self.id) && places.contains_key(&other.id) && !voters.contains(&other.id)
+    }
+
     /// Whether it expects the other process where that runs.
     pub(crate) fn lists(&self, other: &Process<'_>) -> bool {
         self.standing.expects(other.id, &other.urls)

@@ -35,7 +35,9 @@ impl<'a> Sight<'a> {
                     token: peer.token(),
                 });
             }
-            all.merge(&joiner.orders.generations);
+            if !self.own.distrusts(peer) {
+                all.merge(&joiner.orders.generations);
+            }
         }
         all
     }
@@ -60,7 +62,7 @@ impl<'a> Sight<'a> {
             && !is_other_token(own.token(), record.token)
             // Several voters do not stop for a forgotten machine.
             && (own.standing.listing.voters.len() == 1 || source.running.is_led());
-        (own.standing.has_moves_of(&source.standing) || has_stayed)
+        ((own.standing.has_moves_of(&source.standing) && !own.distrusts(source)) || has_stayed)
             && (own.lists(source) || is_later_member)
     }
 

@@ -216,6 +216,7 @@ impl<'a> Sight<'a> {
                 .iter()
                 // The listing of an open move mixes old and new addresses, so only the members of that move may have it.
                 .filter(|it| it.standing.agreed.is_empty() || !is_apart(it))
+                .filter(|it| !self.own.distrusts(it))
                 .filter(|it| !self.has_leader && it.standing.listing.index > own.listing.index)
         };
         // etcd states no index, so it can only name the process to believe.
@@ -270,7 +271,9 @@ impl<'a> Sight<'a> {
         let was_updated =
             self.own.is_misplaced() && its.place(self.own.id).is_some() && its.moves == own.moves;
         // No voter takes a learner's digest, so a learner's move counts only from its first entry on.
-        let has_moves = match own.listing.voters.contains(&self.own.id) {
+        let has_voted =
+            own.listing.voters.contains(&self.own.id) && !self.own.is_late_for_move_of(other);
+        let has_moves = match has_voted {
             true => its.has_moves_of(own),
             false => !self.own.has_run_apart_from(other),
         };

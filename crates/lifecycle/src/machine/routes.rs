@@ -9,6 +9,7 @@ use ferrite_proto::{LogIndex, MemberId, Term};
 use super::state::Machine;
 use crate::answer::{Answers, Running};
 use crate::gate::{Gate, Restraint};
+use crate::generation::Generations;
 use crate::join::process::Process;
 use crate::join::sight::Sight;
 use crate::observation::Observation;
@@ -103,7 +104,7 @@ impl Machine {
             };
         }
         if let Some(moves) = sight.shared_moves() {
-            self.record.standing.moves.clone_from(moves);
+            self.take_moves(seen, moves);
         }
         self.note_flags(&sight);
         for (id, token) in sight.listed_tokens() {
@@ -114,6 +115,16 @@ impl Machine {
         }
     }
 
+    /// Replaces the past moves. A move that the new list lacks may be a drill's, so the member forgets what it has heard since.
+    fn take_moves(&mut self, seen: &Observation, moves: &[u64]) {
+        let standing = &mut self.record.standing;
+        if standing.moves.last().is_some_and(|it| !moves.contains(it)) {
+            standing.listing = Listing::of(&seen.cluster, seen.applied.1);
+            self.record.orders.generations = Generations::default();
+        }
+        standing.moves = moves.to_vec();
+    }
+
     /// Takes a listing together with the moves in which it was written.
     fn follow_informant(&mut self, seen: &Observation, own: &Process<'_>, informant: &Process<'_>) {
         let (standing, its) = (&mut self.record.standing, &informant.standing);
@@ -121,7 +132,7 @@ impl Machine {
             // Only a move that is still agreed may never have begun. Any other one stays in the past of this log.
             if !standing.agreed.is_empty() || its.has_moves_of(standing) {
                 standing.end_move();
-                standing.moves.clone_from(&its.moves);
+                self.take_moves(seen, &its.moves);
             }
         } else if own.is_late_for_move_of(informant) && !injected_bug!("listing-leaves-its-move") {
             // The agreement records the end of the log, which raft reports only after its first step.
@@ -132,11 +143,13 @@ impl Machine {
             standing.moves.clone_from(&its.moves);
             self.run.welcoming.clear();
         }
-        if its.listing.index > own.standing.listing.index {
-            standing.note_written(informant.written_move());
+        if its.listing.index > self.standing(seen).listing.index {
+            self.record.standing.note_written(informant.written_move());
             let mut listing = its.listing.clone();
-            // In logs that have parted, the same term and index name different entries.
-            if informant.has_run_apart_from(own) || own.has_run_apart_from(informant) {
+            // In logs that have parted, the same term and index name different entries. A learner has only missed the move.
+            let have_parted =
+                informant.has_run_apart_from(own) || own.has_run_apart_from(informant);
+            if have_parted && own.standing.listing.voters.contains(&own.id) {
                 listing.term = Term::ZERO;
             }
             self.note_listing(listing);

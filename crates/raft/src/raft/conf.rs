@@ -2,7 +2,7 @@
 
 use ferrite_injected_bugs::{injected_bug, rare_branch};
 use ferrite_proto::raftpb::{ConfChangeV2, ConfState};
-use ferrite_proto::{LogIndex, MemberId};
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 use super::Raft;
 use crate::confchange::Changer;
@@ -42,6 +42,19 @@ impl<S: Storage> Raft<S> {
         };
         self.switch_to_config(config, progress);
         Ok(self.trk.conf_state())
+    }
+
+    pub(crate) fn learn_commit(&mut self, term: Term, index: LogIndex) {
+        if self.state != StateRole::Leader
+            && index > self.log.committed
+            && self.log.term(index) == Ok(term)
+            && let Ok(changes) = self
+                .log
+                .find_from(self.log.committed + 1, codec::is_conf_change)
+            && let Some(last) = changes.into_iter().rfind(|it| *it <= index)
+        {
+            self.log.committed = last;
+        }
     }
 
     pub(crate) fn set_unconfirmed(&mut self, unconfirmed: Unconfirmed) {

@@ -116,5 +116,9 @@ fn a_voter_takes_no_listing_of_a_drill_from_a_learner() {
         assert_eq!(meet(&mut learner, &drill), LogIndex(19));
         let mut voter = start(2, 12, real, 10, (is_open.then_some(8), is_open));
         assert_eq!(meet(&mut voter, &learner), LogIndex(10), "open: {is_open}");
+        // A learner with the drill's log can get the real moves from the real leader.
+        let moves = (is_open.then_some(8), is_open);
+        let captured = start(4, 4, [(1, 11), (2, 12), (3, 13)], 19, moves);
+        assert_eq!(meet(&mut voter, &captured), LogIndex(10), "open: {is_open}");
     }
 }

@@ -335,7 +335,8 @@ impl Bystanders {
     fn commit(&self, state: &State, at: usize) -> Option<State> {
         let own = &state.processes[at];
         let entry = self.machines[own.machine].gate().committed()?;
-        let applied = (own.applied + 1..=own.log.len()).find(|it| own.position(*it) == entry)?;
+        let index = (own.applied + 1..=own.log.len()).find(|it| own.position(*it) == entry)?;
+        let applied = (own.applied..index).rfind(|it| own.log[*it].change.is_some())? + 1;
         let mut next = state.clone();
         next.processes[at].applied = applied;
         Some(next)
