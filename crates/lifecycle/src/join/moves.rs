@@ -100,6 +100,8 @@ impl<'a> Sight<'a> {
         let leader = |it: &Process<'_>| it.running.role().map(|role| (role.term, role.leader));
         self.peers()
             .filter(|it| !self.own.distrusts(it))
+            // A learner that a drill has promoted keeps that drill's move, by which the voters know it.
+            .filter(|it| it.standing.listing.continues(&self.own.standing.listing))
             .filter(|it| it.running.is_led() && leader(it) == leader(&self.own))
             .filter(|it| {
                 it.leads() || (self.own.standing.moves.is_empty() && it.standing.agreed.is_empty())

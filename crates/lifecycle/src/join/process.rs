@@ -110,11 +110,14 @@ impl<'a> Process<'a> {
         its.open_digest().is_some() && !own.has_moves_of(its) && !was_needed
     }
 
-    /// Whether it is a voter, and lists the other process as a learner. A learner cannot tell a drill from a move that it has missed,
-    /// so anything that it has heard may come from a drill.
+    /// Whether it is a voter, and neither of the two knows the other process as one. A learner cannot tell a drill from a move that
+    /// it has missed, so its listing and even its log may come from a drill.
     pub(super) fn distrusts(&self, other: &Process<'_>) -> bool {
-        let Listing { places, voters, .. } = &self.standing.listing;
-        voters.contains(&self.id) && places.contains_key(&other.id) && !voters.contains(&other.id)
+        let (own, its) = (
+            &self.standing.listing.voters,
+            &other.standing.listing.voters,
+        );
+        own.contains(&self.id) && !own.contains(&other.id) && !its.contains(&other.id)
     }
 
     /// Whether it expects the other process where that runs.

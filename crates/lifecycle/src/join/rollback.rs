@@ -13,10 +13,17 @@ use crate::flags::is_other_token;
 use crate::generation::{Generation, Generations, Stated, Testimony};
 
 impl<'a> Sight<'a> {
+    /// A learner may have entered a drill's move before the last one.
+    fn knows_past_of(&self, other: &Process<'_>) -> bool {
+        let (own, its) = (&self.own.standing, &other.standing);
+        match self.own.distrusts(other) {
+            true => its.moves.iter().all(|it| own.moves.contains(it)),
+            false => own.has_moves_of(its),
+        }
+    }
+
     fn peers_with_same_past(&self) -> impl Iterator<Item = (&Process<'a>, &Joiner)> {
-        let peers = self
-            .peers()
-            .filter(|it| self.own.standing.has_moves_of(&it.standing));
+        let peers = self.peers().filter(|it| self.knows_past_of(it));
         peers.filter_map(|it| Some((it, it.running.joiner.as_deref()?)))
     }
 
@@ -35,9 +42,7 @@ impl<'a> Sight<'a> {
                     token: peer.token(),
                 });
             }
-            if !self.own.distrusts(peer) {
-                all.merge(&joiner.orders.generations);
-            }
+            all.merge(&joiner.orders.generations);
         }
         all
     }
@@ -62,8 +67,7 @@ impl<'a> Sight<'a> {
             && !is_other_token(own.token(), record.token)
             // Several voters do not stop for a forgotten machine.
             && (own.standing.listing.voters.len() == 1 || source.running.is_led());
-        ((own.standing.has_moves_of(&source.standing) && !own.distrusts(source)) || has_stayed)
-            && (own.lists(source) || is_later_member)
+        (self.knows_past_of(source) || has_stayed) && (own.lists(source) || is_later_member)
     }
 
     /// The latest record that its cluster has of this member.

@@ -291,6 +291,7 @@ impl<'a> Sight<'a> {
                 && !it.is_older()
                 && it.standing.agreed.is_empty()
                 && it.proposed().is_none()
+                && it.standing.listing.continues(&self.own.standing.listing)
                 && it.running.is_led()
                 && term(it) >= term(&self.own)
         })

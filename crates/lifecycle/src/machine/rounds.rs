@@ -11,7 +11,7 @@ use super::event::{Action, Event, Task, Work};
 use super::state::{Machine, Phase};
 use super::tasks::of_own_history;
 use crate::answer::{Answer, Answers};
-use crate::generation::{Generation, Testimony};
+use crate::generation::{Generation, Generations, Testimony};
 use crate::join::admission::newcomer;
 use crate::join::hindrance::Hindrance;
 use crate::join::replacement::{Replacement, announces, has_leader, recovered_at};
@@ -196,6 +196,16 @@ impl Machine {
         self.note_recovery(seen, &found.answers);
         let before = (self.run.proposed.clone(), self.record.standing.clone());
         self.follow_answers(seen, &own, &answers);
+        // A dropped move may be a drill's, and so may the records about other disks. The peers state the real ones again.
+        if before
+            .1
+            .moves
+            .iter()
+            .any(|it| !self.record.standing.moves.contains(it))
+        {
+            self.record.orders.generations = Generations::default();
+            self.stored.orders.generations = Generations::default();
+        }
         if (&before.0, &before.1) != (&self.run.proposed, &self.record.standing) {
             self.backoff.reset();
         }

@@ -9,7 +9,6 @@ use ferrite_proto::{LogIndex, MemberId, Term};
 use super::state::Machine;
 use crate::answer::{Answers, Running};
 use crate::gate::{Gate, Restraint};
-use crate::generation::Generations;
 use crate::join::process::Process;
 use crate::join::sight::Sight;
 use crate::observation::Observation;
@@ -115,12 +114,11 @@ impl Machine {
         }
     }
 
-    /// Replaces the past moves. A move that the new list lacks may be a drill's, so the member forgets what it has heard since.
+    /// Replaces the past moves. A move that the new list lacks may be a drill's, so the member returns to the listing of its own log.
     fn take_moves(&mut self, seen: &Observation, moves: &[u64]) {
         let standing = &mut self.record.standing;
         if standing.moves.last().is_some_and(|it| !moves.contains(it)) {
             standing.listing = Listing::of(&seen.cluster, seen.applied.1);
-            self.record.orders.generations = Generations::default();
         }
         standing.moves = moves.to_vec();
     }

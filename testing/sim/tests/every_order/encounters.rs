@@ -122,3 +122,23 @@ fn a_voter_takes_no_listing_of_a_drill_from_a_learner() {
         assert_eq!(meet(&mut voter, &captured), LogIndex(10), "open: {is_open}");
     }
 }
+
+#[test]
+fn a_voter_believes_a_former_learner_whose_promotion_it_has_missed() {
+    let mut earlier = cluster([(1, 1), (2, 2), (3, 3)]);
+    earlier
+        .members
+        .entry(MemberId(3))
+        .and_modify(|it| it.is_learner = true);
+    let seen = member::observation(MemberId(1), Arc::new(earlier));
+    let its = Observation {
+        applied: (Term(2), LogIndex(50)),
+        ..member::observation(MemberId(3), Arc::new(cluster([(1, 1), (2, 2), (3, 13)])))
+    };
+    let statement = member::start(&its, &urls(13), None, Record::default()).statement(&its);
+    let answers = Answers::from([(urls(13).concat(), Answer::Running(Box::new(statement)))]);
+    let mut machine = member::start(&seen, &urls(1), None, Record::default());
+    machine.handle(Event::Searched(answers.into(), None), &seen, Duration::ZERO);
+    assert_eq!(machine.gate().routes()[&MemberId(3)], urls(13));
+    assert_eq!(machine.gate().committed(), Some(its.applied));
+}
