@@ -33,6 +33,7 @@ pub struct Gate {
     pub(crate) is_closed: bool,
     pub(crate) restraint: Restraint,
     pub(crate) committed: Option<(Term, LogIndex)>,
+    pub(crate) learners: BTreeSet<MemberId>,
     pub(crate) routes: Places,
     /// The digest of its `--initial-cluster-token`, or 0.
     pub(crate) token: u64,
@@ -71,6 +72,11 @@ impl Gate {
     /// membership from which the routes and the moves follow.
     pub fn committed(&self) -> Option<(Term, LogIndex)> {
         self.committed
+    }
+
+    /// The learners with `--join` in the member's listing. See [`Addresses::may_vote_for`](crate::join::addresses::Addresses::may_vote_for).
+    pub fn learners(&self) -> &BTreeSet<MemberId> {
+        &self.learners
     }
 
     /// The URLs at which a member with this applied membership reaches another one.

@@ -93,6 +93,10 @@ impl Listing {
         self.places.contains_key(&id) || self.removed.contains(&id)
     }
 
+    pub(crate) fn has_learner(&self, id: MemberId) -> bool {
+        self.places.contains_key(&id) && !self.voters.contains(&id)
+    }
+
     /// Whether changes of the membership can lead from `earlier` to this one.
     pub(crate) fn continues(&self, earlier: &Listing) -> bool {
         let has_voted = |id| self.voters.contains(id) || self.removed.contains(id);

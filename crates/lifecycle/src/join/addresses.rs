@@ -60,6 +60,8 @@ pub struct Addresses {
     own: u64,
     /// The addresses in the applied membership.
     listed: BTreeMap<MemberId, u64>,
+    /// The voters in that membership.
+    voters: BTreeSet<MemberId>,
     /// By index.
     pending: BTreeMap<LogIndex, Pending>,
     /// The address from which each ID has last responded.
@@ -85,6 +87,7 @@ impl Addresses {
             id,
             own,
             listed: BTreeMap::new(),
+            voters: BTreeSet::new(),
             pending: BTreeMap::new(),
             heard: [(id, own)].into(),
             vote: (Term::ZERO, NOBODY),
@@ -100,6 +103,7 @@ impl Addresses {
             .values()
             .map(|it| (it.id, address_of(&real_urls(it))))
             .collect();
+        self.voters = cluster.voters().map(|it| it.id).collect();
         self.pending.retain(|at, _| *at > index);
         self.heard.retain(|id, _| !cluster.is_removed(*id));
     }
@@ -165,6 +169,17 @@ impl Addresses {
             _ => None,
         };
         self.pending.values().filter_map(added).collect()
+    }
+
+    /// Whether this member answers a candidate. A drill may have promoted one of the `learners` of its listing, and given it another log.
+    /// A real promotion is in this member's log, or reaches its listing from the candidate within a round.
+    pub fn may_vote_for(&self, candidate: MemberId, learners: &BTreeSet<MemberId>) -> bool {
+        !learners.contains(&candidate)
+            || self.voters.contains(&candidate)
+            || self
+                .pending
+                .values()
+                .any(|it| *it == Pending::NewVoter(candidate))
     }
 
     /// Notes that this member has voted in `term` for the candidate whose request had this address.
@@ -253,6 +268,23 @@ mod tests {
         };
         by.stamp(&mut message);
         message
+    }
+
+    #[test]
+    fn a_listed_learner_gets_a_vote_once_the_log_has_its_promotion() {
+        let (mut own, learner) = (process(MemberId(1), "a"), MemberId(3));
+        let listed = BTreeSet::from([MemberId(2), learner]);
+        assert!(own.may_vote_for(MemberId(2), &listed));
+        assert!(own.may_vote_for(learner, &BTreeSet::new()));
+        assert!(!own.may_vote_for(learner, &listed));
+        own.note_append(
+            LogIndex(5),
+            [(
+                LogIndex(5),
+                crate::rejoin::Change::Promote(learner).encode(),
+            )],
+        );
+        assert!(own.may_vote_for(learner, &listed));
     }
 
     #[test]

@@ -231,7 +231,7 @@ impl<'a> Sight<'a> {
         let is_drill = |it: &Process<'_>| {
             own.listing.voters.contains(&self.own.id)
                 && is_apart(it)
-                && !(is_in_place && it.running.is_led())
+                && !(is_in_place && it.running.is_led() && !own.listing.has_learner(it.id))
         };
         let follows = |it| {
             (self.own.lists(it) || is_named(it) || is_lost)

@@ -197,12 +197,10 @@ impl Machine {
         let before = (self.run.proposed.clone(), self.record.standing.clone());
         self.follow_answers(seen, &own, &answers);
         // A dropped move may be a drill's, and so may the records about other disks. The peers state the real ones again.
-        if before
-            .1
-            .moves
-            .iter()
-            .any(|it| !self.record.standing.moves.contains(it))
-        {
+        // A voter without a leader has only withdrawn from a move, and may hold the last record of a rollback.
+        let standing = &self.record.standing;
+        let has_dropped_move = before.1.moves.iter().any(|it| !standing.moves.contains(it));
+        if has_dropped_move && (seen.has_leader() || standing.listing.has_learner(seen.id())) {
             self.record.orders.generations = Generations::default();
             self.stored.orders.generations = Generations::default();
         }

@@ -1,7 +1,7 @@
 //! Elections and transfers of the leadership that this member begins, and the state that it publishes about them.
 
 use ferrite_injected_bugs::injected_bug;
-use ferrite_lifecycle::gate::{Gate, Restraint};
+use ferrite_lifecycle::gate::Gate;
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId};
 use ferrite_raft::StateRole;
@@ -162,14 +162,14 @@ impl<R> RaftStage<R> {
 
     /// Takes what the gate says about elections. A leader that is restrained steps down.
     pub fn follow_gate(&mut self, gate: &Gate) {
-        (self.restraint, self.listed_commit) = (gate.restraint(), gate.committed());
+        self.gate.clone_from(gate);
         if gate.is_held() {
             self.raw.set_campaign_allowed(false);
         }
     }
 
     pub(super) fn tick_leadership(&mut self) {
-        if let Some((term, index)) = self.listed_commit {
+        if let Some((term, index)) = self.gate.committed() {
             self.raw.learn_commit(term, index);
         }
         // A witness does not acknowledge the removal of the leader.
@@ -179,7 +179,7 @@ impl<R> RaftStage<R> {
             self.hand_over_if_stuck();
         }
         let gives_way = self.tick_disks();
-        (self.raw).set_campaign_allowed(!gives_way && self.restraint == Restraint::None);
+        (self.raw).set_campaign_allowed(!gives_way && !self.gate.is_held());
         self.early_votes.tick();
         if self.raw.is_leader() && self.excuses_silence() && !self.is_transferring() {
             self.raw.tick_heartbeat();

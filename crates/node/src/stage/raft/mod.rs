@@ -321,9 +321,7 @@ pub struct RaftStage<R> {
     read_context: u64,
     /// The members whose messages are dropped; see [`Self::ignore_members`].
     ignored: BTreeSet<MemberId>,
-    restraint: Restraint,
-    /// See [`Gate::committed`].
-    listed_commit: Option<(Term, LogIndex)>,
+    gate: Gate,
     /// See [`Self::set_untouched`].
     is_untouched: bool,
     fault_told: bool,
@@ -367,8 +365,7 @@ impl<R> RaftStage<R> {
             rounds: VecDeque::new(),
             read_context,
             ignored: BTreeSet::new(),
-            restraint: Restraint::None,
-            listed_commit: None,
+            gate: Gate::default(),
             is_untouched: false,
             fault_told: false,
         }
@@ -481,8 +478,12 @@ impl<R> RaftStage<R> {
                 MessageType::MsgPreVote | MessageType::MsgVote
             )
         };
-        self.ignored.contains(&message.from)
-            || (self.restraint == Restraint::NoVote && asks_for_vote())
+        let may_vote = || {
+            self.gate.restraint() != Restraint::NoVote
+                && (self.addresses.as_ref())
+                    .is_none_or(|it| it.may_vote_for(message.from, self.gate.learners()))
+        };
+        self.ignored.contains(&message.from) || (asks_for_vote() && !may_vote())
     }
 
     fn handle_input(&mut self, input: Input<R>, effects: &mut Effects<R>) {
@@ -609,8 +610,7 @@ impl<R> RaftStage<R> {
         self.unstored.end_write(&done.entries);
         self.is_untouched &= done.entries.is_empty() && done.snapshot.is_none();
         // A stall has ended, and the acknowledgement of this write may complete a transfer before the next tick.
-        self.raw
-            .set_campaign_allowed(self.restraint == Restraint::None);
+        self.raw.set_campaign_allowed(!self.gate.is_held());
         if let Some(hard_state) = done.hard_state {
             self.raw.storage_mut().set_hard_state(hard_state);
             self.changes.note_stored(hard_state.commit);

@@ -17,12 +17,14 @@ use std::time::Duration;
 
 use ferrite_lifecycle::answer::{Answer, Answers};
 use ferrite_lifecycle::history::Introduction;
+use ferrite_lifecycle::join::addresses::Addresses;
 use ferrite_lifecycle::machine::{Action, Event, Machine};
 use ferrite_lifecycle::observation::Observation;
 use ferrite_lifecycle::orders::Orders;
 use ferrite_lifecycle::record::{Record, Standing};
 use ferrite_lifecycle::rejoin::{Change, Link, Step};
 use ferrite_membership::{Cluster, ClusterId, Member};
+use ferrite_proto::raftpb::ConfChange;
 use ferrite_proto::{LogIndex, MemberId, Term};
 
 pub use self::scene::{LEARNER, Operation, Scene};
@@ -210,14 +212,11 @@ impl Bystanders {
             (state.processes[*at].id, state.processes[*at].address)
         });
         let cluster = self.cluster(own);
-        let pending = own.log[own.applied..]
-            .iter()
-            .filter_map(|it| Some(self.changes[it.change?].encode()));
         own.is_up
             && !self.machines[own.machine].gate().is_held()
             && member::is_quorum(
                 &cluster,
-                pending,
+                self.pending(own),
                 place(&at),
                 &Vec::from_iter(group.iter().map(place)),
             )
@@ -342,11 +341,25 @@ impl Bystanders {
         Some(next)
     }
 
+    fn may_vote(&mut self, own: &Process, candidate: MemberId) -> bool {
+        let mut addresses = Addresses::new(own.id, &urls(own.address), &self.cluster(own));
+        addresses.note_append(LogIndex(1), (1..).map(LogIndex).zip(self.pending(own)));
+        addresses.may_vote_for(candidate, self.machines[own.machine].gate().learners())
+    }
+
+    /// The changes that a process has not applied.
+    fn pending(&self, own: &Process) -> impl Iterator<Item = ConfChange> {
+        own.log[own.applied..]
+            .iter()
+            .filter_map(|it| Some(self.changes[it.change?].encode()))
+    }
+
     fn elect(&mut self, state: &State, at: usize) -> Option<State> {
         let (own, mut group) = (&state.processes[at], self.connected(state, at));
         let term = group.iter().map(|it| state.processes[*it].term).max()? + 1;
         group.retain(|it| {
-            state.processes[*it].leader.is_none() && state.processes[*it].end() <= own.end()
+            let voter = &state.processes[*it];
+            voter.leader.is_none() && voter.end() <= own.end() && self.may_vote(voter, own.id)
         });
         if own.leader.is_some() || !self.can_lead(state, at, &group) {
             return None;
