@@ -33,7 +33,7 @@ pub struct Gate {
     pub(crate) is_closed: bool,
     pub(crate) restraint: Restraint,
     pub(crate) committed: Option<(Term, LogIndex)>,
-    pub(crate) learners: BTreeSet<MemberId>,
+    pub(crate) moves: Vec<u64>,
     pub(crate) routes: Places,
     /// The digest of its `--initial-cluster-token`, or 0.
     pub(crate) token: u64,
@@ -74,9 +74,9 @@ impl Gate {
         self.committed
     }
 
-    /// The learners with `--join` in the member's listing. See [`Addresses::may_vote_for`](crate::join::addresses::Addresses::may_vote_for).
-    pub fn learners(&self) -> &BTreeSet<MemberId> {
-        &self.learners
+    /// See [`Standing::moves`](crate::record::Standing::moves).
+    pub fn moves(&self) -> &[u64] {
+        &self.moves
     }
 
     /// The URLs at which a member with this applied membership reaches another one.

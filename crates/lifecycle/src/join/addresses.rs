@@ -62,6 +62,8 @@ pub struct Addresses {
     listed: BTreeMap<MemberId, u64>,
     /// The voters in that membership.
     voters: BTreeSet<MemberId>,
+    /// The digests of the moves of all voters in this member's past.
+    moves: Vec<u64>,
     /// By index.
     pending: BTreeMap<LogIndex, Pending>,
     /// The address from which each ID has last responded.
@@ -88,6 +90,7 @@ impl Addresses {
             own,
             listed: BTreeMap::new(),
             voters: BTreeSet::new(),
+            moves: Vec::new(),
             pending: BTreeMap::new(),
             heard: [(id, own)].into(),
             vote: (Term::ZERO, NOBODY),
@@ -171,15 +174,22 @@ impl Addresses {
         self.pending.values().filter_map(added).collect()
     }
 
-    /// Whether this member answers a candidate. A drill may have promoted one of the `learners` of its listing, and given it another log.
-    /// A real promotion is in this member's log, or reaches its listing from the candidate within a round.
-    pub fn may_vote_for(&self, candidate: MemberId, learners: &BTreeSet<MemberId>) -> bool {
-        !learners.contains(&candidate)
-            || self.voters.contains(&candidate)
-            || self
+    /// Notes the moves of all voters in this member's past.
+    pub fn note_moves(&mut self, moves: &[u64]) {
+        moves.clone_into(&mut self.moves);
+    }
+
+    /// Whether a candidate may be a learner that a drill has promoted, and has given another log. This member then knows
+    /// neither its promotion nor its last move.
+    fn is_from_drill(&self, request: &Message) -> bool {
+        let last_move = request.reject_hint.0;
+        last_move != UNSTATED
+            && !self.moves.contains(&last_move)
+            && !self.voters.contains(&request.from)
+            && self
                 .pending
                 .values()
-                .any(|it| *it == Pending::NewVoter(candidate))
+                .all(|it| *it != Pending::NewVoter(request.from))
     }
 
     /// Notes that this member has voted in `term` for the candidate whose request had this address.
@@ -203,6 +213,9 @@ impl Addresses {
             }
             MessageType::MsgVoteResp if message.term == self.vote.0 => self.vote.1,
             MessageType::MsgVoteResp => NOBODY,
+            MessageType::MsgPreVote | MessageType::MsgVote => {
+                self.moves.last().copied().unwrap_or(UNSTATED)
+            }
             _ => message.reject_hint.0,
         };
     }
@@ -219,6 +232,9 @@ impl Addresses {
             // The index is safe only for the log that the leader has compared with its own.
             MessageType::MsgHeartbeat if is_for_other => message.commit = LogIndex::ZERO,
             MessageType::MsgVoteResp if is_for_other && !message.reject => return Receipt::Drop,
+            MessageType::MsgPreVote | MessageType::MsgVote if self.is_from_drill(message) => {
+                return Receipt::Drop;
+            }
             // Raft repeats a vote for the same ID. A candidate asks once, so the second request may be that of a copy.
             MessageType::MsgVote if (message.term, message.from) == (state.term, state.vote) => {
                 return Receipt::Drop;
@@ -271,20 +287,25 @@ mod tests {
     }
 
     #[test]
-    fn a_listed_learner_gets_a_vote_once_the_log_has_its_promotion() {
-        let (mut own, learner) = (process(MemberId(1), "a"), MemberId(3));
-        let listed = BTreeSet::from([MemberId(2), learner]);
-        assert!(own.may_vote_for(MemberId(2), &listed));
-        assert!(own.may_vote_for(learner, &BTreeSet::new()));
-        assert!(!own.may_vote_for(learner, &listed));
-        own.note_append(
-            LogIndex(5),
-            [(
-                LogIndex(5),
-                crate::rejoin::Change::Promote(learner).encode(),
-            )],
-        );
-        assert!(own.may_vote_for(learner, &listed));
+    fn a_candidate_with_an_unknown_move_is_heard_only_as_a_known_voter() {
+        let is_heard = |own: &Addresses, id, moves: &[u64]| {
+            let mut candidate = process(MemberId(id), "c");
+            candidate.note_moves(moves);
+            [MessageType::MsgPreVote, MessageType::MsgVote].map(|kind| {
+                own.clone()
+                    .receive(&mut sent(&candidate, kind), HardState::default(), true)
+                    != Receipt::Drop
+            })
+        };
+        let mut own = process(MemberId(1), "a");
+        own.note_moves(&[7]);
+        assert_eq!(is_heard(&own, 3, &[]), [true; 2]);
+        assert_eq!(is_heard(&own, 3, &[7]), [true; 2]);
+        assert_eq!(is_heard(&own, 2, &[7, 8]), [true; 2]);
+        assert_eq!(is_heard(&own, 3, &[7, 8]), [false; 2]);
+        let promotion = crate::rejoin::Change::Promote(MemberId(3)).encode();
+        own.note_append(LogIndex(5), [(LogIndex(5), promotion)]);
+        assert_eq!(is_heard(&own, 3, &[7, 8]), [true; 2]);
     }
 
     #[test]

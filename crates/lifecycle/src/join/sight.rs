@@ -247,6 +247,7 @@ impl<'a> Sight<'a> {
             };
             !is_open
                 && place.is_some()
+                && own.listing.voters.contains(&other.id)
                 && agrees(other)
                 && !own
                     .listing

@@ -227,8 +227,7 @@ impl Machine {
             gate.committed = (listing.voters.contains(&id)
                 && !injected_bug!("listing-commits-nothing"))
             .then_some((listing.term, listing.index));
-            gate.learners.clone_from(&gate.joiners);
-            gate.learners.retain(|id| listing.has_learner(*id));
+            gate.moves.clone_from(&standing.moves);
             gate.considered = self.run.considered;
             let recorded =
                 |(id, urls): (_, &Vec<_>)| (id, self.stored.orders.generations.of(id, urls));

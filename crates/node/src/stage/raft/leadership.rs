@@ -163,6 +163,9 @@ impl<R> RaftStage<R> {
     /// Takes what the gate says about elections. A leader that is restrained steps down.
     pub fn follow_gate(&mut self, gate: &Gate) {
         self.gate.clone_from(gate);
+        if let Some(addresses) = &mut self.addresses {
+            addresses.note_moves(gate.moves());
+        }
         if gate.is_held() {
             self.raw.set_campaign_allowed(false);
         }

@@ -478,12 +478,8 @@ impl<R> RaftStage<R> {
                 MessageType::MsgPreVote | MessageType::MsgVote
             )
         };
-        let may_vote = || {
-            self.gate.restraint() != Restraint::NoVote
-                && (self.addresses.as_ref())
-                    .is_none_or(|it| it.may_vote_for(message.from, self.gate.learners()))
-        };
-        self.ignored.contains(&message.from) || (asks_for_vote() && !may_vote())
+        self.ignored.contains(&message.from)
+            || (self.gate.restraint() == Restraint::NoVote && asks_for_vote())
     }
 
     fn handle_input(&mut self, input: Input<R>, effects: &mut Effects<R>) {

@@ -17,14 +17,14 @@ use std::time::Duration;
 
 use ferrite_lifecycle::answer::{Answer, Answers};
 use ferrite_lifecycle::history::Introduction;
-use ferrite_lifecycle::join::addresses::Addresses;
+use ferrite_lifecycle::join::addresses::{Addresses, Receipt};
 use ferrite_lifecycle::machine::{Action, Event, Machine};
 use ferrite_lifecycle::observation::Observation;
 use ferrite_lifecycle::orders::Orders;
 use ferrite_lifecycle::record::{Record, Standing};
 use ferrite_lifecycle::rejoin::{Change, Link, Step};
 use ferrite_membership::{Cluster, ClusterId, Member};
-use ferrite_proto::raftpb::ConfChange;
+use ferrite_proto::raftpb::{ConfChange, HardState, Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 
 pub use self::scene::{LEARNER, Operation, Scene};
@@ -341,10 +341,20 @@ impl Bystanders {
         Some(next)
     }
 
-    fn may_vote(&mut self, own: &Process, candidate: MemberId) -> bool {
-        let mut addresses = Addresses::new(own.id, &urls(own.address), &self.cluster(own));
-        addresses.note_append(LogIndex(1), (1..).map(LogIndex).zip(self.pending(own)));
-        addresses.may_vote_for(candidate, self.machines[own.machine].gate().learners())
+    fn may_vote(&mut self, voter: &Process, candidate: &Process) -> bool {
+        let [mut receiver, sender] = [voter, candidate].map(|own| {
+            let mut addresses = Addresses::new(own.id, &urls(own.address), &self.cluster(own));
+            addresses.note_append(LogIndex(1), (1..).map(LogIndex).zip(self.pending(own)));
+            addresses.note_moves(self.machines[own.machine].gate().moves());
+            addresses
+        });
+        let mut request = Message {
+            msg_type: MessageType::MsgPreVote as i32,
+            from: candidate.id,
+            ..Message::default()
+        };
+        sender.stamp(&mut request);
+        receiver.receive(&mut request, HardState::default(), true) != Receipt::Drop
     }
 
     /// The changes that a process has not applied.
@@ -359,7 +369,7 @@ impl Bystanders {
         let term = group.iter().map(|it| state.processes[*it].term).max()? + 1;
         group.retain(|it| {
             let voter = &state.processes[*it];
-            voter.leader.is_none() && voter.end() <= own.end() && self.may_vote(voter, own.id)
+            voter.leader.is_none() && voter.end() <= own.end() && self.may_vote(voter, own)
         });
         if own.leader.is_some() || !self.can_lead(state, at, &group) {
             return None;
