@@ -75,7 +75,7 @@ impl<R> RaftStage<R> {
         let state = &mut self.databases;
         match message.msg_type() {
             _ if message.term < self.raw.term() => {}
-            MessageType::MsgHeartbeat => state.is_spare = message.reject_hint != LogIndex::ZERO,
+            MessageType::MsgHeartbeat => state.is_spare = message.vote != MemberId::NONE,
             MessageType::MsgHeartbeatResp
                 if message.reject && self.raw.config().voters.contains(message.from) =>
             {
@@ -98,7 +98,7 @@ impl<R> RaftStage<R> {
                 let is_spare = self
                     .raw
                     .reached_by_quorum(|id| self.is_sound(id).then_some(1u64));
-                message.reject_hint = LogIndex(is_spare);
+                message.vote = MemberId(is_spare);
             }
             MessageType::MsgHeartbeatResp => message.reject = self.waits_for_database(),
             _ => {}

@@ -1,7 +1,8 @@
 //! The reads and syncs of a database file hang, while the log is sound.
 
 use ferrite_testkit::{
-    Client, Cluster, Member, WAIT_TIMEOUT, calls, pb, put_until_accepted, requests, wait_until,
+    Client, Cluster, Member, ServerKind, WAIT_TIMEOUT, calls, pb, put_until_accepted, requests,
+    wait_until,
 };
 use tokio_stream::StreamExt as _;
 
@@ -18,6 +19,13 @@ fn cold_value() -> String {
 
 /// No member has the keys `cold0` to `cold9` in its cache. The first member leads.
 async fn cold_cluster() -> Cluster {
+    let cluster = stopped_cluster().await;
+    cluster.start_all().await;
+    cluster.move_leader(0).await;
+    cluster
+}
+
+async fn stopped_cluster() -> Cluster {
     let builder = Cluster::builder().members(3).faulty_reads();
     let cluster = three_members(builder.extra_args(&["--memory-limit-bytes=134217728"])).await;
     for (prefix, number) in ["cold", "later"]
@@ -35,8 +43,6 @@ async fn cold_cluster() -> Cluster {
     for member in cluster.members() {
         member.terminate().await;
     }
-    cluster.start_all().await;
-    cluster.move_leader(0).await;
     cluster
 }
 
@@ -214,7 +220,26 @@ async fn members_whose_databases_all_hang_keep_their_leader_and_their_clients() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_the_quorum_needs_goes_on_storing_entries() {
     let _turn = beside_others().await;
-    let cluster = cold_cluster().await;
+    needed_member_stores_entries(&cold_cluster().await).await;
+}
+
+/// The heartbeats of such a leader also carry addresses.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_join_that_the_quorum_needs_goes_on_storing_entries() {
+    let _turn = beside_others().await;
+    let cluster = stopped_cluster().await;
+    for member in cluster.members() {
+        member.start_as_with(
+            ServerKind::Ferrite,
+            &["--join", cluster.member(0).peer_url()],
+        );
+    }
+    cluster.wait_healthy().await;
+    cluster.move_leader(0).await;
+    needed_member_stores_entries(&cluster).await;
+}
+
+async fn needed_member_stores_entries(cluster: &Cluster) {
     let (member, other, value) = (cluster.member(0), cluster.client(1), "v".repeat(1_000_000));
     cluster.member(2).kill9();
     hang(member);
