@@ -62,8 +62,9 @@ pub struct Addresses {
     listed: BTreeMap<MemberId, u64>,
     /// The voters in that membership.
     voters: BTreeSet<MemberId>,
-    /// The digests of the moves of all voters in this member's past.
-    moves: Vec<u64>,
+    /// The digests of the moves of all voters in this member's past. A witness notes neither them nor promotions, so it
+    /// judges no candidate by them.
+    moves: Option<Vec<u64>>,
     /// By index.
     pending: BTreeMap<LogIndex, Pending>,
     /// The address from which each ID has last responded.
@@ -90,7 +91,7 @@ impl Addresses {
             own,
             listed: BTreeMap::new(),
             voters: BTreeSet::new(),
-            moves: Vec::new(),
+            moves: None,
             pending: BTreeMap::new(),
             heard: [(id, own)].into(),
             vote: (Term::ZERO, NOBODY),
@@ -176,7 +177,7 @@ impl Addresses {
 
     /// Notes the moves of all voters in this member's past.
     pub fn note_moves(&mut self, moves: &[u64]) {
-        moves.clone_into(&mut self.moves);
+        self.moves = Some(moves.to_vec());
     }
 
     /// Whether a candidate may be a learner that a drill has promoted, and has given another log. This member then knows
@@ -184,7 +185,10 @@ impl Addresses {
     fn is_from_drill(&self, request: &Message) -> bool {
         let last_move = request.reject_hint.0;
         last_move != UNSTATED
-            && !self.moves.contains(&last_move)
+            && self
+                .moves
+                .as_ref()
+                .is_some_and(|it| !it.contains(&last_move))
             && !self.voters.contains(&request.from)
             && self
                 .pending
@@ -213,9 +217,13 @@ impl Addresses {
             }
             MessageType::MsgVoteResp if message.term == self.vote.0 => self.vote.1,
             MessageType::MsgVoteResp => NOBODY,
-            MessageType::MsgPreVote | MessageType::MsgVote => {
-                self.moves.last().copied().unwrap_or(UNSTATED)
-            }
+            MessageType::MsgPreVote | MessageType::MsgVote => self
+                .moves
+                .iter()
+                .flatten()
+                .next_back()
+                .copied()
+                .unwrap_or(UNSTATED),
             _ => message.reject_hint.0,
         };
     }
@@ -298,6 +306,7 @@ mod tests {
             })
         };
         let mut own = process(MemberId(1), "a");
+        assert_eq!(is_heard(&own, 3, &[7]), [true; 2], "a witness");
         own.note_moves(&[7]);
         assert_eq!(is_heard(&own, 3, &[]), [true; 2]);
         assert_eq!(is_heard(&own, 3, &[7]), [true; 2]);

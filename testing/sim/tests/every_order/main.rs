@@ -232,7 +232,7 @@ fn a_witness_costs_no_write_and_no_election() {
 #[cfg(feature = "mutations")]
 fn finds<S: System>(bug: &'static str, model: impl Fn() -> S) {
     ferrite_injected_bugs::enable(Some(bug));
-    let trace = (1..=4).find_map(|faults| check(model(), faults).err());
+    let trace = (0..=4).find_map(|faults| check(model(), faults).err());
     println!("{bug}: {}", trace.expect(bug));
 }
 
