@@ -104,6 +104,8 @@ pub struct Witness {
     has_leader_stopped: bool,
     /// The ticks until it may publish itself again.
     publish_ticks: usize,
+    /// The ticks without a leader since it last announced its commit.
+    leaderless_ticks: usize,
     connected: BTreeSet<MemberId>,
     stale_candidate: Option<MemberId>,
     at_once: Vec<Message>,
@@ -125,6 +127,7 @@ impl Witness {
             lease_ticks: 0,
             has_leader_stopped: false,
             publish_ticks: 0,
+            leaderless_ticks: 0,
             connected: BTreeSet::new(),
             stale_candidate: None,
             at_once: Vec::new(),
@@ -240,6 +243,25 @@ impl Witness {
         if self.leader() != MemberId::NONE && (tries || is_unpublished) && self.publish_ticks == 0 {
             self.publish();
         }
+        self.leaderless_ticks = if self.lease_ticks > 0 {
+            0
+        } else {
+            self.leaderless_ticks + 1
+        };
+        if self.leaderless_ticks >= self.election_ticks {
+            self.announce_commit();
+        }
+    }
+
+    /// The witness may be the only survivor that knows of a committed promotion or removal. It cannot lead, so it tells the others.
+    fn announce_commit(&mut self) {
+        self.leaderless_ticks = 0;
+        let (from, entry) = (self.record.id, self.record.committed());
+        let notices = self
+            .connected
+            .iter()
+            .filter_map(|to| wire::commit_notice(from, *to, entry));
+        self.at_once.extend(notices);
     }
 
     fn publish(&mut self) {

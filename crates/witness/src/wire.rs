@@ -9,6 +9,10 @@ use prost::Message as _;
 pub const EARLY_CAMPAIGN: &[u8] = b"CampaignEarly";
 /// The context of a `MsgSnap` that no database follows.
 pub const WITHOUT_DATABASE: &[u8] = b"ferrite witness";
+/// The context of a message that only names a committed entry.
+const COMMIT_NOTICE: &[u8] = b"ferrite commit";
+/// The term of the entries with which a cluster begins. It has no election.
+const BOOTSTRAP_TERM: Term = Term(1);
 /// The `commit` of each response of a witness.
 pub(crate) const FROM_WITNESS: LogIndex = LogIndex::MAX;
 /// The `logTerm` of a heartbeat whose sender decides for the witness.
@@ -26,6 +30,32 @@ pub fn is_from_witness(message: &Message) -> Option<bool> {
         MsgProp | MsgReadIndex | MsgTransferLeader
     );
     (!may_be_forwarded).then_some(message.commit == FROM_WITNESS)
+}
+
+/// Returns the message with which a witness names a committed entry, unless all members begin with that entry.
+/// etcd and Ferrite 0.3.0 ignore it as a refused vote of a past term.
+pub(crate) fn commit_notice(
+    from: MemberId,
+    to: MemberId,
+    (log_term, index): (Term, LogIndex),
+) -> Option<Message> {
+    (log_term > BOOTSTRAP_TERM).then(|| Message {
+        msg_type: MessageType::MsgVoteResp as i32,
+        from,
+        to,
+        term: BOOTSTRAP_TERM,
+        log_term,
+        index,
+        commit: FROM_WITNESS,
+        reject: true,
+        context: COMMIT_NOTICE.into(),
+        ..Message::default()
+    })
+}
+
+/// Whether the `log_term` and the `index` of this message name a committed entry.
+pub fn is_commit_notice(message: &Message) -> bool {
+    message.msg_type() == MessageType::MsgVoteResp && message.context == COMMIT_NOTICE
 }
 
 /// Whether an entry has lost its data on the way to a witness.

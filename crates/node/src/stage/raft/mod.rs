@@ -492,6 +492,9 @@ impl<R> RaftStage<R> {
                     message.from
                 ));
             }
+            Input::Peer(message) if wire::is_commit_notice(&message) => {
+                self.raw.learn_commit(message.log_term, message.index)
+            }
             Input::Peer(message) => {
                 self.note_database(&message);
                 if self.note_witness(&message)

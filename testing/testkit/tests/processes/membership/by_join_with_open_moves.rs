@@ -5,6 +5,7 @@ use ferrite_datadir::{orders_file, record_file};
 use ferrite_lifecycle::record::{Record, Standing};
 use ferrite_lifecycle::rejoin::Change;
 use ferrite_proto::raftpb::{Entry, EntryType, HardState};
+use ferrite_testkit::ServerKind::{Ferrite, Witness};
 use ferrite_testkit::{Cluster, calls, put_until_accepted, requests, wait_until};
 use ferrite_wal::Wal;
 use prost::Message as _;
@@ -14,6 +15,7 @@ use super::by_join::{
 };
 use super::by_join_beside_copies::{copy_voters, kill};
 use crate::beside_others;
+use crate::support::wire;
 
 const MOVED: [usize; 3] = [3, 4, 5];
 
@@ -241,5 +243,40 @@ async fn voters_move_when_only_the_one_with_the_oldest_log_has_applied_a_removal
     for at in [0, 1] {
         start_at(&cluster, at, cluster.member(3 + at).peer_url(), &[]);
     }
+    put_until_accepted(&cluster.client(1), "after").await;
+}
+
+/// These members have static flags, so they exchange no listings.
+#[tokio::test]
+async fn a_member_learns_from_the_witness_that_a_removal_is_committed() {
+    let _shared = beside_others().await;
+    let builder = Cluster::builder()
+        .kinds(&[Ferrite, Ferrite, Ferrite, Witness])
+        .election_ms(1_000);
+    let cluster = builder
+        .extra_args(&["--strict-reconfig-check=false"])
+        .start()
+        .await;
+    members_until(&cluster, 0, |all| {
+        all.iter().any(|it| it.name == "m3+witness")
+    })
+    .await;
+    cluster.move_leader(0).await;
+    kill(&cluster, &[1]);
+    put_until_accepted(&cluster.client(0), "before").await;
+    let members = calls::members(&cluster.client(0)).await;
+    let removed = members.iter().find(|it| it.name == "m2").expect("a member");
+    calls::remove_member(&cluster.client(0), removed.id).await;
+    wait_until("the witness has applied the removal", async || {
+        let list = wire::get(cluster.member(3).peer_url(), "/members")
+            .await
+            .body;
+        list.contains(r#""m0""#) && !list.contains(r#""m2""#)
+    })
+    .await;
+    cluster.member(2).exit(ferrite_testkit::WAIT_TIMEOUT).await;
+    kill(&cluster, &[0]);
+    level_logs(&cluster, [0, 1]);
+    cluster.member(1).start();
     put_until_accepted(&cluster.client(1), "after").await;
 }
