@@ -325,8 +325,15 @@ impl Site {
                 let (seen, own) = (it.stages.raft.leadership(), it.history.own().identity());
                 let members = it.cluster().members.values().map(|m| (m.id, m.is_learner));
                 let members: Vec<_> = members.collect();
+                let is_untouched = it.history.own().is_untouched();
+                let published = it
+                    .cluster()
+                    .members
+                    .values()
+                    .filter(|m| ferrite_lifecycle::history::has_published(m));
+                let published = Vec::from_iter(published.map(|m| m.id));
                 format!(
-                    "{} is {:x} with {:x?}, leader {:x}, commit {}, members {members:x?}, at {:?}, routes {:x?}, {:?}",
+                    "{} is {:x} with {:x?}, leader {:x}, commit {}, untouched {is_untouched}, members {members:x?}, published {published:x?}, at {:?}, routes {:x?}, {:?}",
                     name(at),
                     own.member_id,
                     own.history,
