@@ -1,6 +1,6 @@
 //! What members tell each other in fields of raft messages that etcd does not read. See `docs/reference/formats/witness.md`.
 
-use ferrite_membership::attributes;
+use ferrite_membership::{attributes, bootstrap::BOOTSTRAP_TERM};
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use prost::Message as _;
@@ -11,8 +11,6 @@ pub const EARLY_CAMPAIGN: &[u8] = b"CampaignEarly";
 pub const WITHOUT_DATABASE: &[u8] = b"ferrite witness";
 /// The context of a message that only names a committed entry.
 const COMMIT_NOTICE: &[u8] = b"ferrite commit";
-/// The term of the entries with which a cluster begins. It has no election.
-const BOOTSTRAP_TERM: Term = Term(1);
 /// The `commit` of each response of a witness.
 pub(crate) const FROM_WITNESS: LogIndex = LogIndex::MAX;
 /// The `logTerm` of a heartbeat whose sender decides for the witness.
