@@ -171,6 +171,8 @@ impl MsgAppEncoder {
         } else if self.at.index == msg.index
             && self.at.term == msg.log_term
             && msg.log_term == msg.term
+            // The short form implies the sender.
+            && msg.from != MemberId::NONE
         {
             out.put_u8(TYPE_ENTRIES);
             out.put_u64(msg.entries.len() as u64);

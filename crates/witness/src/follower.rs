@@ -1,5 +1,6 @@
 //! The witness as a member of raft. Messages and ticks go in. Messages come out, some only after the record is on disk.
 
+mod announcement;
 mod deferral;
 
 use std::collections::BTreeSet;
@@ -12,6 +13,7 @@ use ferrite_proto::raftpb::{ConfChange, Entry, EntryType, HardState, Message, Me
 use ferrite_proto::{LogIndex, MemberId, Term};
 use prost::Message as _;
 
+use self::announcement::Announcement;
 use self::deferral::Deferral;
 use crate::log::{Log, Position};
 use crate::record::{Record, Write};
@@ -104,8 +106,7 @@ pub struct Witness {
     has_leader_stopped: bool,
     /// The ticks until it may publish itself again.
     publish_ticks: usize,
-    /// The ticks without a leader since it last announced its commit.
-    leaderless_ticks: usize,
+    announcement: Announcement,
     connected: BTreeSet<MemberId>,
     stale_candidate: Option<MemberId>,
     at_once: Vec<Message>,
@@ -127,7 +128,7 @@ impl Witness {
             lease_ticks: 0,
             has_leader_stopped: false,
             publish_ticks: 0,
-            leaderless_ticks: 0,
+            announcement: Announcement::new(election_ticks),
             connected: BTreeSet::new(),
             stale_candidate: None,
             at_once: Vec::new(),
@@ -243,24 +244,9 @@ impl Witness {
         if self.leader() != MemberId::NONE && (tries || is_unpublished) && self.publish_ticks == 0 {
             self.publish();
         }
-        self.leaderless_ticks = if self.lease_ticks > 0 {
-            0
-        } else {
-            self.leaderless_ticks + 1
-        };
-        if self.leaderless_ticks >= self.election_ticks {
-            self.announce_commit();
-        }
-    }
-
-    /// The witness may be the only survivor that knows of a committed promotion or removal. It cannot lead, so it tells the others.
-    fn announce_commit(&mut self) {
-        self.leaderless_ticks = 0;
-        let (from, entry) = (self.record.id, self.record.committed());
         let notices = self
-            .connected
-            .iter()
-            .filter_map(|to| wire::commit_notice(from, *to, entry));
+            .announcement
+            .tick(&self.record, self.lease_ticks > 0, &self.connected);
         self.at_once.extend(notices);
     }
 
@@ -338,6 +324,9 @@ impl Witness {
         self.note_for_report(&message);
         match message.msg_type() {
             MsgVote | MsgPreVote => self.vote(&message),
+            MsgPreVoteResp if self.lease_ticks == 0 => self
+                .at_once
+                .extend(self.announcement.remind(&self.record, &message)),
             // The sender learns the newer term.
             MsgApp | MsgHeartbeat | MsgSnap if message.term < self.record.term => {
                 self.respond(self.message(MsgAppResp, message.from))

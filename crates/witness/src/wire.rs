@@ -31,21 +31,20 @@ pub fn is_from_witness(message: &Message) -> Option<bool> {
 }
 
 /// Returns the message with which a witness names a committed entry, unless all members begin with that entry.
-/// etcd and Ferrite 0.3.0 ignore it as a refused vote of a past term.
+/// etcd and Ferrite 0.3.0 take it for a pre-vote of a past term, and refuse it with their own term.
 pub(crate) fn commit_notice(
     from: MemberId,
     to: MemberId,
     (log_term, index): (Term, LogIndex),
 ) -> Option<Message> {
     (log_term > BOOTSTRAP_TERM).then(|| Message {
-        msg_type: MessageType::MsgVoteResp as i32,
+        msg_type: MessageType::MsgPreVote as i32,
         from,
         to,
         term: BOOTSTRAP_TERM,
         log_term,
         index,
         commit: FROM_WITNESS,
-        reject: true,
         context: COMMIT_NOTICE.into(),
         ..Message::default()
     })
@@ -53,7 +52,23 @@ pub(crate) fn commit_notice(
 
 /// Whether the `log_term` and the `index` of this message name a committed entry.
 pub fn is_commit_notice(message: &Message) -> bool {
-    message.msg_type() == MessageType::MsgVoteResp && message.context == COMMIT_NOTICE
+    message.term == BOOTSTRAP_TERM && message.context == COMMIT_NOTICE
+}
+
+/// Returns an empty append of `term`, from which etcd learns that an entry is committed.
+///
+/// It changes no log, and raft compares the term of the entry. It has no sender, so the receiver records no leader.
+pub fn commit_reminder(to: MemberId, term: Term, (log_term, index): (Term, LogIndex)) -> Message {
+    Message {
+        msg_type: MessageType::MsgApp as i32,
+        from: MemberId::NONE,
+        to,
+        term,
+        index,
+        log_term,
+        commit: index,
+        ..Message::default()
+    }
 }
 
 /// Whether an entry has lost its data on the way to a witness.

@@ -16,8 +16,9 @@
 //! etcd then applies the entries, campaigns after its election timeout, and sends a database that fits its snapshot.
 
 use ferrite_apply::AppliedPosition;
-use ferrite_proto::raftpb::{Message, MessageType};
+use ferrite_proto::raftpb::Message;
 use ferrite_proto::{MemberId, Term};
+use ferrite_witness::wire::commit_reminder;
 
 /// After an upgrade from etcd 3.4, the database holds no term. The leader then gets a reminder for each possible one, up to this many.
 const TERMS_MAX: usize = 1_000;
@@ -64,16 +65,9 @@ impl LostCommit {
             true => transfer.snapshot.term.0..=u64::MAX,
             false => database.term.0..=database.term.0,
         };
-        let reminder = |log_term| Message {
-            msg_type: MessageType::MsgApp as i32,
-            from: MemberId::NONE,
-            to: transfer.leader,
-            term: Term(transfer.term.0.saturating_add(1)),
-            index: database.index,
-            log_term,
-            commit: database.index,
-            ..Message::default()
-        };
+        let next_term = Term(transfer.term.0.saturating_add(1));
+        let reminder =
+            |log_term| commit_reminder(transfer.leader, next_term, (log_term, database.index));
         // The leader knows the commits of its own term.
         let earlier = terms.map(Term).take_while(|term| *term < transfer.term);
         earlier.take(TERMS_MAX).map(reminder).collect()

@@ -5,7 +5,7 @@ use ferrite_datadir::{orders_file, record_file};
 use ferrite_lifecycle::record::{Record, Standing};
 use ferrite_lifecycle::rejoin::Change;
 use ferrite_proto::raftpb::{Entry, EntryType, HardState};
-use ferrite_testkit::ServerKind::{Ferrite, Witness};
+use ferrite_testkit::ServerKind::{self, Etcd, Ferrite, Witness};
 use ferrite_testkit::{Cluster, calls, put_until_accepted, requests, wait_until};
 use ferrite_wal::Wal;
 use prost::Message as _;
@@ -247,8 +247,7 @@ async fn voters_move_when_only_the_one_with_the_oldest_log_has_applied_a_removal
 }
 
 /// These members have static flags, so they exchange no listings.
-#[tokio::test]
-async fn a_member_learns_from_the_witness_that_a_removal_is_committed() {
+async fn learn_removal_from_witness(survivor: ServerKind) {
     let _shared = beside_others().await;
     let builder = Cluster::builder()
         .kinds(&[Ferrite, Ferrite, Ferrite, Witness])
@@ -277,6 +276,17 @@ async fn a_member_learns_from_the_witness_that_a_removal_is_committed() {
     cluster.member(2).exit(ferrite_testkit::WAIT_TIMEOUT).await;
     kill(&cluster, &[0]);
     level_logs(&cluster, [0, 1]);
-    cluster.member(1).start();
+    cluster.member(1).start_as(survivor);
     put_until_accepted(&cluster.client(1), "after").await;
+}
+
+#[tokio::test]
+async fn a_member_learns_from_the_witness_that_a_removal_is_committed() {
+    learn_removal_from_witness(Ferrite).await;
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn etcd_learns_from_the_witness_that_a_removal_is_committed() {
+    learn_removal_from_witness(Etcd).await;
 }
