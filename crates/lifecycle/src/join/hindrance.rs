@@ -44,6 +44,10 @@ pub(crate) enum Hindrance {
         "--join leads to another cluster or origin at {0}, so clients may see different data and newcomers wait"
     )]
     Stranger(String),
+    #[error(
+        "this member does not vote for the member at {0}, because it knows neither that member's promotion nor its last move of all voters"
+    )]
+    UnknownVoter(String),
     #[error("member {id:x} runs at {own}, and is listed at {listed}: {why}")]
     Misplaced {
         id: MemberId,
@@ -130,6 +134,18 @@ impl Hindrance {
         })
     }
 
+    /// A process whose campaigns this member ignores, because a drill may have promoted it.
+    pub(crate) fn of_candidates(sight: &Sight<'_>) -> Option<Hindrance> {
+        let own = &sight.own.standing;
+        let unknown = sight.others.iter().find(|it| {
+            it.standing.listing.voters.contains(&it.id)
+                && !own.listing.voters.contains(&it.id)
+                && it.lists(&sight.own)
+                && !own.has_moves_of(&it.standing)
+        });
+        unknown.map(|it| Hindrance::UnknownVoter(it.url()))
+    }
+
     /// Whether the cluster of this member may serve without it.
     pub(crate) fn has_other_cluster(&self) -> bool {
         match self {
@@ -168,6 +184,9 @@ impl Hindrance {
             }
             Hindrance::Stranger(_) => {
                 "If the address is outdated, take it out of --join. Otherwise stop the members whose data is to be given up, and start them empty"
+            }
+            Hindrance::UnknownVoter(_) => {
+                "Start another voter. If none can start, and this member has lost its file member/orders, see docs/recover/copies.md#a-member-has-lost-its-record-of-moves"
             }
             Hindrance::Misplaced { why, .. } => why.way_out(),
             Hindrance::Unstored(_) => "Check the disk of this member",

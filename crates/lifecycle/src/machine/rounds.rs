@@ -368,6 +368,7 @@ impl Machine {
             .or(recovered_at(record.cluster_id, all)
                 .cloned()
                 .map(Hindrance::Recovered))
+            .or_else(|| Hindrance::of_candidates(sight).filter(|_| !seen.has_leader()))
             .or(stranger.map(|(url, _)| Hindrance::Stranger(url.clone())))
     }
 

@@ -142,3 +142,37 @@ fn a_voter_believes_a_former_learner_whose_promotion_it_has_missed() {
     assert_eq!(machine.gate().routes()[&MemberId(3)], urls(13));
     assert_eq!(machine.gate().committed(), Some(its.applied));
 }
+
+#[test]
+fn a_voter_without_its_moves_names_the_former_learner_that_it_ignores() {
+    let names_candidate = |moves: &[u64]| {
+        let later = cluster([(1, 1), (2, 2), (3, 3)]);
+        let mut earlier = later.clone();
+        earlier
+            .members
+            .entry(MemberId(3))
+            .and_modify(|it| it.is_learner = true);
+        let [(mut machine, seen), (other, its)] =
+            [(1, earlier, moves), (3, later, &[7])].map(|(id, cluster, moves)| {
+                let seen = Observation {
+                    applied: (Term(2), LogIndex(10 * id)),
+                    ..member::observation(MemberId(id), Arc::new(cluster))
+                };
+                let mut record = Record {
+                    owner: Some(seen.identity),
+                    ..Record::default()
+                };
+                record.standing.moves = moves.to_vec();
+                (member::start(&seen, &urls(id as usize), None, record), seen)
+            });
+        let answer = Answer::Running(Box::new(other.statement(&its)));
+        let answers = Answers::from([(urls(3).concat(), answer)]);
+        machine.handle(Event::Searched(answers.into(), None), &seen, Duration::ZERO);
+        let waits = machine.view().waits;
+        waits
+            .iter()
+            .any(|it| it.reason.contains("does not vote for the member at"))
+    };
+    assert!(names_candidate(&[]));
+    assert!(!names_candidate(&[7]));
+}
