@@ -9,6 +9,8 @@
 mod admission;
 mod bootstrap;
 mod bystanders;
+#[path = "../common/mod.rs"]
+mod common;
 mod copies;
 mod encounters;
 mod logs;
@@ -142,6 +144,7 @@ fn no_learner_leads_a_voter_to_the_copies() {
 
 #[test]
 fn moves_during_a_change_of_the_membership_end_whole() {
+    let mut scenes = Vec::new();
     for voters in 1..=3 {
         // The first voter leads.
         let removed = [LEARNER, MemberId(1), MemberId(2)]
@@ -151,18 +154,20 @@ fn moves_during_a_change_of_the_membership_end_whole() {
             .map(Operation::Removal)
             .chain([Operation::Promotion])
         {
-            for movers in 0..=voters + 1 {
-                let scene = Scene::MoveDuring(operation, movers);
-                // The move itself stands for one fault.
-                let faults = faults().saturating_sub(1).min(1);
-                holds_for(
-                    &format!("{scene:?} of {voters}"),
-                    Bystanders::with_learner(scene, voters),
-                    faults,
-                );
-            }
+            scenes.extend(
+                (0..=voters + 1).map(|movers| (Scene::MoveDuring(operation, movers), voters)),
+            );
         }
     }
+    // The move itself stands for one fault.
+    let faults = faults().saturating_sub(1).min(1);
+    common::parallel(scenes, |(scene, voters)| {
+        holds_for(
+            &format!("{scene:?} of {voters}"),
+            Bystanders::with_learner(scene, voters),
+            faults,
+        )
+    });
 }
 
 #[test]
