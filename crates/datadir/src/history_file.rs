@@ -1,11 +1,13 @@
 //! The file `history`, which records the IDs and the history of a data directory. See `docs/reference/formats/history.md`.
 //!
 //! The file only keeps members of different histories apart. So a member runs on if it is damaged or cannot be written.
-//! Only a start with `--force-new-cluster` fails if it cannot write the file.
+//! Only a start with `--force-new-cluster` fails if it cannot write the file, and a new member waits while the file says that it
+//! awaits its mark.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use ferrite_lifecycle::Wait;
 use ferrite_lifecycle::directory::{self, Identity};
@@ -29,6 +31,9 @@ pub struct Record {
     pub identity: Identity,
     /// The log began empty, and not with a bootstrap or a restore.
     has_joined: bool,
+    /// See [`Introduction::awaits_mark`](ferrite_lifecycle::history::Introduction::awaits_mark).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    awaits_mark: bool,
     /// The term in which this member has executed `--force-new-cluster`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     fork_term: Option<Term>,
@@ -96,6 +101,8 @@ pub struct Found {
     pub identity: Identity,
     /// Whether this start has created the log.
     pub is_new: bool,
+    /// It has created the log for a cluster in which no member has published itself.
+    pub is_cluster_new: bool,
     /// The term of the last entry; 0 for an empty log.
     pub last_term: Term,
     /// The term of the last applied entry.
@@ -114,7 +121,9 @@ pub struct HistoryFile {
     /// What the file may hold: the last saved record, and those whose writes have failed since. This lock is held during a
     /// write, so that readers of `record` never wait for the disk.
     saved: Mutex<Vec<Option<Record>>>,
-    /// This run began before the first entry of a leader.
+    /// The file may say that the log awaits its mark.
+    awaits_mark: AtomicBool,
+    /// This run began before the first entry of a leader, or while the log awaited its mark.
     sees_beginning: bool,
     is_untouched: watch::Sender<bool>,
 }
@@ -142,6 +151,8 @@ impl HistoryFile {
         if sees_beginning && !has_joined {
             identity.history.origin = Some(found.origin);
         }
+        let awaits_mark = identity.history.mark.is_none()
+            && (is_untouched || found.is_cluster_new || earlier.is_some_and(|it| it.awaits_mark));
         let file = HistoryFile {
             disk: disk.clone(),
             path: path(data_dir),
@@ -150,10 +161,12 @@ impl HistoryFile {
             record: Mutex::new(Record {
                 identity,
                 has_joined,
+                awaits_mark,
                 fork_term: earlier.and_then(|it| it.fork_term),
             }),
             saved: Mutex::new(vec![saved]),
-            sees_beginning,
+            awaits_mark: AtomicBool::new(awaits_mark),
+            sees_beginning: sees_beginning || awaits_mark,
             is_untouched: watch::Sender::new(is_untouched),
         };
         file.complete(History::default());
@@ -168,6 +181,28 @@ impl HistoryFile {
     /// See [`Introduction::is_untouched`](ferrite_lifecycle::history::Introduction::is_untouched).
     pub fn is_untouched(&self) -> bool {
         *self.is_untouched.borrow()
+    }
+
+    /// Whether the next start may find that the log awaits its mark. The member must not publish itself finally until that ends.
+    pub fn awaits_mark(&self) -> bool {
+        self.awaits_mark.load(Ordering::SeqCst)
+    }
+
+    /// Records that the log has passed its beginning, and takes the unknown parts of the history from `known`. This blocks.
+    ///
+    /// # Errors
+    /// The file may still say that the log awaits its mark.
+    pub fn end_wait_for_mark(&self, known: History) -> io::Result<()> {
+        let written = self.update(|record| {
+            record.identity.history = record.identity.history.completed_by(known);
+            record.awaits_mark = false;
+        });
+        // A file that could never be written says nothing.
+        if written.is_err() && self.disk.exists(&self.path)? {
+            return written;
+        }
+        self.awaits_mark.store(false, Ordering::SeqCst);
+        Ok(())
     }
 
     /// Whether this data directory has executed `--force-new-cluster`.
@@ -206,7 +241,9 @@ impl HistoryFile {
 
     /// Takes the unknown parts of the history from `known`, and saves the file if it differs. This blocks.
     pub fn complete(&self, known: History) {
-        if let Err(error) = self.update(|history| history.completed_by(known)) {
+        let written =
+            self.update(|it| it.identity.history = it.identity.history.completed_by(known));
+        if let Err(error) = written {
             tracing::warn!(path = %self.path.display(), %error, "cannot write the history file");
         }
     }
@@ -216,19 +253,21 @@ impl HistoryFile {
         let nonce = self.disk.nonce()? ^ self.identity().member_id.0;
         // A fork that has led has a later term. One that has not is replaced, so that its parent's members learn of their removal.
         let is_repeated = self.record.lock().fork_term.replace(term) == Some(term);
-        self.update(|mut history| {
+        self.update(|record| {
+            let history = &mut record.identity.history;
             if is_repeated {
                 history.mark = history.parent_mark;
             }
-            history.forked(nonce)
+            *history = history.forked(nonce);
         })
     }
 
-    /// Changes the history. The change holds in memory even if the file cannot be written.
-    fn update(&self, change: impl FnOnce(History) -> History) -> io::Result<()> {
+    /// Changes the record. The change holds in memory even if the file cannot be written.
+    fn update(&self, change: impl FnOnce(&mut Record)) -> io::Result<()> {
         let mut saved = self.saved.lock();
         let mut record = *self.record.lock();
-        record.identity.history = change(record.identity.history);
+        change(&mut record);
+        record.awaits_mark &= record.identity.history.mark.is_none();
         let written = match *saved == [Some(record)] {
             true => Ok(()),
             false => self.check_in_place(&saved).and_then(|()| {
@@ -240,6 +279,7 @@ impl HistoryFile {
         };
         if written.is_ok() {
             *saved = vec![Some(record)];
+            self.awaits_mark.store(record.awaits_mark, Ordering::SeqCst);
         }
         // The copy must not contradict the file after a failed fork.
         let may_copy = written.is_ok() || !record.identity.contradicts(self.identity());

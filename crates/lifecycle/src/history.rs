@@ -4,6 +4,9 @@
 //! indexes, and raft takes the two logs for one. A history is identified by what its log begins with instead. Every member that
 //! sees that beginning computes the same values, so no member chooses them and the log needs no entry that etcd does not know.
 //! The exception is `--force-new-cluster`, whose member chooses a new mark. An unknown value contradicts nothing.
+//!
+//! A new log has no mark until the first publication is committed. Its member publishes itself only provisionally until then. So a
+//! log that awaits its mark belongs to no history that has the final publication of its member.
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, Member};
@@ -113,6 +116,16 @@ pub fn has_published(member: &Member) -> bool {
     !member.client_urls.is_empty() || member.is_witness()
 }
 
+/// The client URLs of a provisional publication. etcd's entry has no spare field, so the last URL is repeated, which misleads no client.
+pub fn provisional_urls(urls: &[String]) -> Vec<String> {
+    urls.iter().chain(urls.last()).cloned().collect()
+}
+
+/// Whether a member has published itself, and not only provisionally.
+pub fn has_published_finally(member: &Member) -> bool {
+    has_published(member) && !matches!(&member.client_urls[..], [.., one, last] if one == last)
+}
+
 /// Whether any member has published itself. Before that, the cluster has acknowledged no write.
 pub fn has_begun(cluster: &Cluster) -> bool {
     cluster
@@ -141,6 +154,10 @@ pub struct Introduction {
     pub is_untouched: bool,
     /// In the sender's history, the receiver has published itself.
     pub knows_receiver: bool,
+    /// The sender's log is new and has no mark, so the sender has published itself at most provisionally.
+    pub awaits_mark: bool,
+    /// The sender's history has a mark, and the final publication of the receiver.
+    pub expects_mark: bool,
     /// The sender is a leader.
     pub leads: bool,
     /// A random number that tells the sender from other processes with its ID. Ferrite 0.3.0 states none.
@@ -196,7 +213,12 @@ pub fn judge(
         other.is_untouched && own.history.mark.is_some() && cluster.members.is_empty();
     // The members that a fork has removed are admitted, and learn of their removal.
     let is_left_behind = cluster.is_removed(sender) && own.history.continues(other.history);
+    let lacks_expected_mark = |one: Introduction, other: Introduction| {
+        one.awaits_mark && other.expects_mark && !injected_bug!("unmarked-log-is-admitted")
+    };
     let differs = is_revived
+        || lacks_expected_mark(own, other)
+        || lacks_expected_mark(other, own)
         || might_elect
         || (own.history.contradicts(other.history) && !is_left_behind)
         || is_newer(own, other)

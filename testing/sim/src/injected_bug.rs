@@ -64,6 +64,7 @@ const PRODUCTION_BUGS: &[&str] = &[
     "leaver-returns",
     "histories-are-mixed",
     "restored-is-empty",
+    "unmarked-log-is-admitted",
     "silent-is-empty",
     "replacement-is-final",
     "force-is-repeated",

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use ferrite_datadir::disk::Disk;
 use ferrite_datadir::incoming::Incoming;
+use ferrite_lifecycle::history::provisional_urls;
 use ferrite_lifecycle::repair::Handover;
 use ferrite_node::handle::history_filter::HistoryFilter;
 use ferrite_node::handle::sender_check::Gatekeeper as _;
@@ -251,17 +252,28 @@ pub fn peer_url(member_index: usize) -> String {
     format!("http://10.0.0.{member_index}:2380")
 }
 
-/// Returns the request by which it publishes itself.
-pub fn publication(member_index: usize, id: MemberId) -> InternalRaftRequest {
-    InternalRaftRequest {
-        cluster_member_attr_set: Some(ClusterMemberAttrSetRequest {
-            member_id: id,
-            member_attributes: Some(Attributes {
-                name: name(member_index),
-                client_urls: vec![format!("http://10.0.0.{member_index}:2379")],
+impl Running {
+    /// The request with which a member publishes itself, and whether it is the final one.
+    pub(crate) fn publication(&self, member_index: usize) -> (InternalRaftRequest, bool) {
+        let leader = self.stages.raft.leadership().leader;
+        let prepared = self.history.prepare_publication(self.cluster(), leader);
+        let is_final = prepared.unwrap_or(false);
+        let urls = vec![format!("http://10.0.0.{member_index}:2379")];
+        let request = InternalRaftRequest {
+            cluster_member_attr_set: Some(ClusterMemberAttrSetRequest {
+                member_id: self.history.own().identity().member_id,
+                member_attributes: Some(Attributes {
+                    name: name(member_index),
+                    client_urls: if is_final {
+                        urls
+                    } else {
+                        provisional_urls(&urls)
+                    },
+                }),
             }),
-        }),
-        ..InternalRaftRequest::default()
+            ..InternalRaftRequest::default()
+        };
+        (request, is_final)
     }
 }
 

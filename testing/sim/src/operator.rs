@@ -2,7 +2,7 @@
 //! switches authentication, and disarms alarms.
 
 use bytes::Bytes;
-use ferrite_lifecycle::history::has_published;
+use ferrite_lifecycle::history::has_published_finally;
 use ferrite_membership::{ConfChangeContext, Member as ClusterMember, member_id};
 use ferrite_node::ProposalResult;
 use ferrite_node::handle::membership::is_ready;
@@ -428,7 +428,7 @@ impl World {
             return;
         };
         let cluster = running.stages.apply.applier().cluster();
-        if cluster.member(id).is_some_and(has_published) {
+        if cluster.member(id).is_some_and(has_published_finally) {
             return;
         }
         let may = running.status.leader() != MemberId::NONE
@@ -441,8 +441,10 @@ impl World {
     }
 
     pub(crate) fn propose_attributes(&mut self, member_index: usize) {
-        let request = member::publication(member_index, self.members[member_index].id);
-        self.propose_as(member_index, Owner::Member, request, None);
+        if let Some(running) = &self.members[member_index].running {
+            let (request, _) = running.publication(member_index);
+            self.propose_as(member_index, Owner::Member, request, None);
+        }
     }
 }
 

@@ -16,7 +16,7 @@ use ferrite_supervisor::start::{Attempt, Start};
 use ferrite_supervisor::witness::WitnessStage;
 
 use crate::Report;
-use crate::member::{Member, TICK_US, name, publication};
+use crate::member::{Member, TICK_US, name};
 use crate::mistakes::{NoDonors, Output, has_key, put, run_until_idle};
 use crate::peer_ports::PeerPorts;
 use crate::plan::{Plan, Stats};
@@ -407,14 +407,17 @@ impl Sites {
                 let key = self.machines[at]
                     .serves
                     .then(|| format!("{}-{at}", self.round));
-                let request = key
-                    .as_deref()
-                    .map_or_else(|| publication(at, self.members[at].id), put);
-                let id = self.members[at]
-                    .running
-                    .as_mut()
-                    .map(|it| it.propose(request));
-                self.machines[at].requests.extend(id.map(|id| (id, key)));
+                let Some(running) = &mut self.members[at].running else {
+                    continue;
+                };
+                let (request, is_awaited) = match &key {
+                    Some(key) => (put(key), true),
+                    None => running.publication(at),
+                };
+                let id = running.propose(request);
+                self.machines[at]
+                    .requests
+                    .extend(is_awaited.then_some((id, key)));
             }
             let connected = (0..WITNESS)
                 .filter(|at| self.runs(*at) && self.cut != Some(1 - at))

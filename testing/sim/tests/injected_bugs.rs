@@ -44,6 +44,7 @@ const FIRST_SEEDS: &[(&str, u64)] = &[
     ("stalled-leader-renews", 138),
     ("tokens-do-not-wait", 63),
     ("tokens-live-for-ever", 28),
+    ("unmarked-log-is-admitted", 780),
     ("unreadable-is-absent", 693),
     ("unreadable-log-is-none", 193),
 ];

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ferrite_failpoints::failpoint;
+use ferrite_lifecycle::history::provisional_urls;
 use ferrite_peer::go_duration;
 use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
@@ -21,31 +22,9 @@ const ADVANCE_TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn publish(node: &Node) -> Result<(), Error> {
     loop {
         failpoint("beforePublishing");
-        let request = InternalRaftRequest {
-            cluster_member_attr_set: Some(ClusterMemberAttrSetRequest {
-                member_id: node.member_id(),
-                member_attributes: Some(Attributes {
-                    name: node.config().name.clone(),
-                    client_urls: node.config().client_urls.clone(),
-                }),
-            }),
-            ..InternalRaftRequest::default()
-        };
-        // The others tell a new log from an earlier one of the same ID by this order.
-        let touched = tokio::time::timeout(
-            node.config().request_timeout(),
-            node.history().own().touched(),
-        );
-        let outcome = match touched.await {
-            Ok(()) => tokio::select! {
-                outcome = node.propose(request) => outcome,
-                // The snapshot may contain the request, and a repetition changes nothing.
-                () = node.published().installed.notified() => continue,
-            },
-            Err(_) => Err(Error::Timeout),
-        };
-        match outcome {
-            Ok(_) => {
+        match attempt_publication(node).await {
+            Ok(false) => {}
+            Ok(true) => {
                 tracing::info!(
                     "local-member-id" = %hex(node.member_id()),
                     "local-member-name" = node.config().name,
@@ -64,6 +43,59 @@ pub async fn publish(node: &Node) -> Result<(), Error> {
                 tokio::time::sleep(node.config().tick).await;
             }
         }
+    }
+}
+
+/// Proposes one publication. Returns whether the final one is applied.
+async fn attempt_publication(node: &Node) -> Result<bool, Error> {
+    // The others tell a new log from an earlier one of the same ID by this order.
+    tokio::time::timeout(
+        node.config().request_timeout(),
+        node.history().own().touched(),
+    )
+    .await
+    .map_err(|_| Error::Timeout)?;
+    let urls = &node.config().client_urls;
+    let is_final = urls.is_empty() || prepare_publication(node).await?;
+    let request = InternalRaftRequest {
+        cluster_member_attr_set: Some(ClusterMemberAttrSetRequest {
+            member_id: node.member_id(),
+            member_attributes: Some(Attributes {
+                name: node.config().name.clone(),
+                client_urls: if is_final {
+                    urls.clone()
+                } else {
+                    provisional_urls(urls)
+                },
+            }),
+        }),
+        ..InternalRaftRequest::default()
+    };
+    tokio::select! {
+        outcome = node.propose(request) => outcome.map(|_| is_final),
+        // The snapshot may contain the request, and a repetition changes nothing.
+        () = node.published().installed.notified() => Ok(false),
+    }
+}
+
+/// Waits until the history file allows a publication. Returns whether that is the final one.
+async fn prepare_publication(node: &Node) -> Result<bool, Error> {
+    loop {
+        let own = node.clone();
+        let prepare = move || {
+            own.history()
+                .prepare_publication(&own.published().cluster(), own.status().leader())
+        };
+        match tokio::task::spawn_blocking(prepare)
+            .await
+            .map_err(|_| Error::Stopped)?
+        {
+            Ok(is_final) => return Ok(is_final),
+            Err(error) => {
+                tracing::warn!(%error, "this new member serves no client until it can write its history file")
+            }
+        }
+        tokio::time::sleep(node.config().election_timeout()).await;
     }
 }
 

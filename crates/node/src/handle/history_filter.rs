@@ -1,11 +1,14 @@
 //! Keeps the messages of another history away from raft.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::Arc;
 
 use ferrite_datadir::history_file::HistoryFile;
 use ferrite_lifecycle::gate::Gate;
-use ferrite_lifecycle::history::{History, Introduction, Verdict, has_published, judge};
+use ferrite_lifecycle::history::{
+    History, Introduction, Verdict, has_begun, has_published, has_published_finally, judge,
+};
 use ferrite_membership::Cluster;
 use ferrite_proto::MemberId;
 use parking_lot::Mutex;
@@ -25,6 +28,17 @@ struct EarlySenders {
     refused_marks: BTreeSet<Option<u64>>,
     /// The process that has answered the last request for a stream from each member.
     reached: BTreeMap<MemberId, Option<u64>>,
+}
+
+impl EarlySenders {
+    /// What was stated under an ID. While a process answers at its URL, only that one counts.
+    fn statements_of(&self, id: MemberId) -> impl Iterator<Item = (History, bool)> {
+        let reached = self.reached.get(&id);
+        self.stated
+            .range((id, None)..=(id, Some(u64::MAX)))
+            .filter(move |((_, process), _)| reached.is_none_or(|it| it == process))
+            .map(|(_, statement)| *statement)
+    }
 }
 
 /// Judges the requests of other members, and remembers the results.
@@ -53,14 +67,52 @@ impl HistoryFilter {
 
     /// What this member tells the member `to`.
     pub fn introduction(&self, cluster: &Cluster, leads: bool, to: MemberId) -> Introduction {
+        let history = self.own.identity().history;
         Introduction {
-            history: self.own.identity().history,
+            history,
+            awaits_mark: history.mark.is_none() && self.awaits_mark(cluster),
+            expects_mark: history.mark.is_some()
+                && cluster.member(to).is_some_and(has_published_finally),
             is_untouched: self.own.is_untouched(),
             knows_receiver: cluster.member(to).is_some_and(has_published),
             leads,
             process: Some(self.process),
             ..Introduction::default()
         }
+    }
+
+    /// etcd may have run on this directory, and it does not update the file.
+    fn awaits_mark(&self, cluster: &Cluster) -> bool {
+        let own = cluster.member(self.own.identity().member_id);
+        self.own.awaits_mark() && !own.is_some_and(has_published_finally)
+    }
+
+    /// Returns whether this member may publish itself finally, and not only provisionally. This blocks once in the life of a log.
+    ///
+    /// # Errors
+    /// The history file cannot be written.
+    pub fn prepare_publication(&self, cluster: &Cluster, leader: MemberId) -> io::Result<bool> {
+        // The other members of its future take the mark from this one.
+        let is_alone = leader == self.own.identity().member_id && cluster.members.len() == 1;
+        if !self.awaits_mark(cluster) || is_alone {
+            return Ok(true);
+        }
+        if !has_begun(cluster) {
+            return Ok(false);
+        }
+        // A snapshot may have replaced the first publication. Its sender has stated the mark, unless it runs etcd.
+        self.own
+            .end_wait_for_mark(self.history_of(leader).unwrap_or_default())?;
+        Ok(true)
+    }
+
+    /// The history that an admitted member has stated before this one had its mark.
+    fn history_of(&self, id: MemberId) -> Option<History> {
+        let early = self.early.lock();
+        let (history, _) = early
+            .statements_of(id)
+            .find(|(_, is_refused)| !is_refused)?;
+        Some(history)
     }
 
     /// Judges a request of the member `from`.
@@ -118,14 +170,12 @@ impl HistoryFilter {
         }
     }
 
-    /// Whether a member whose streams may be open has another history. While a process answers at its URL, only that one counts.
+    /// Whether a member whose streams may be open has another history.
     pub fn is_foreign(&self, id: MemberId) -> bool {
         let early = self.early.lock();
-        let counts = |process| early.reached.get(&id).is_none_or(|it| *it == process);
-        let mut senders = early.stated.range((id, None)..=(id, Some(u64::MAX)));
-        let differs = senders.any(|((_, process), (its, refused))| {
-            counts(*process) && (*refused || its.contradicts(self.own.identity().history))
-        });
+        let differs = early
+            .statements_of(id)
+            .any(|(its, is_refused)| is_refused || its.contradicts(self.own.identity().history));
         if differs {
             self.note_refusal(id);
         }

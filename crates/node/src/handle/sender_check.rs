@@ -58,6 +58,7 @@ impl SenderCheck<'_> {
         let (to, mut other) = parse_introduction(introduction);
         // An outdated address can lead a request for another member here.
         other.knows_receiver &= to.is_some_and(|to| are_related(self.id(), to));
+        other.expects_mark &= to == Some(self.id());
         let explain = match self
             .history
             .judge(&self.keeper.gate(), &self.cluster, from, other)

@@ -33,7 +33,9 @@ use ferrite_datadir::{damage, defrag, members};
 use ferrite_injected_bugs::rare_branch;
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::flags::{Taken, check_unused};
-use ferrite_lifecycle::history::{EMPTY_REVISION, History, forced_origin, origin_of};
+use ferrite_lifecycle::history::{
+    EMPTY_REVISION, History, forced_origin, has_published, origin_of,
+};
 use ferrite_membership::{
     Cluster, ClusterId, Member, Version, conf_change_for_bootstrap, initial, parse_initial_cluster,
 };
@@ -330,6 +332,7 @@ fn found(identity: Identity, storage: &MemStorage, applier: &Applier, is_restore
     Found {
         identity,
         is_new: false,
+        is_cluster_new: false,
         last_term: storage
             .log()
             .iter()
@@ -454,6 +457,7 @@ fn create(
             config,
             Found {
                 is_new: true,
+                is_cluster_new: !cluster.members.values().any(has_published),
                 ..found(identity, &storage, &applier, false)
             },
         )?,

@@ -8,7 +8,7 @@ use ferrite_datadir::fault_marker::Marker;
 use ferrite_datadir::history_file::{Found, HistoryFile};
 use ferrite_datadir::witness_file::{self, path};
 use ferrite_lifecycle::directory::Identity;
-use ferrite_lifecycle::history::{EMPTY_REVISION, History};
+use ferrite_lifecycle::history::{EMPTY_REVISION, History, has_published};
 use ferrite_membership::{Cluster, Member};
 use ferrite_wal::Wal;
 use ferrite_wal::fs::{LogFile, OpenMode};
@@ -105,7 +105,7 @@ pub fn create(
         config,
         lock(disk, config)?,
         Record::new(own.member_id, known),
-        Some(own.history),
+        Some((own.history, cluster)),
     )?;
     let marker = Marker::of(disk, &config.directory());
     marker
@@ -117,13 +117,13 @@ pub fn create(
     })
 }
 
-/// `stated` is the history that the others have stated to a new witness.
+/// `stated` is the history and the membership that the others have stated to a new witness.
 fn open(
     disk: &Disk,
     config: &Config,
     lock: Box<dyn LogFile>,
     mut record: Record,
-    stated: Option<History>,
+    stated: Option<(History, &Cluster)>,
 ) -> Result<RecoveredWitness, StartError> {
     record.cluster.max_learners = config.max_learners;
     // After a kill, the last write may exist only in memory.
@@ -137,9 +137,10 @@ fn open(
         identity: Identity {
             cluster_id: record.cluster.id,
             member_id: record.id,
-            history: stated.unwrap_or_default(),
+            history: stated.map(|(history, _)| history).unwrap_or_default(),
         },
         is_new: stated.is_some(),
+        is_cluster_new: stated.is_some_and(|(_, it)| !it.members.values().any(has_published)),
         last_term: record.last().0,
         applied_term: record.committed().0,
         origin: EMPTY_REVISION,

@@ -227,6 +227,7 @@ impl WitnessNode {
                     Some(Input::Stop) => break,
                 },
                 _ = ticks.tick() => {
+                    self.prepare_publication()?;
                     self.tick(&mut reported);
                     self.watch_disk();
                 }
@@ -315,6 +316,16 @@ impl WitnessNode {
             }
             _ => {}
         }
+    }
+
+    /// A witness publishes itself in a tick, after a member with data has done so. Its publication is always final.
+    fn prepare_publication(&self) -> Result<(), StartError> {
+        let leader = self.stage.lock().core.leader();
+        let cluster = self.shared.cluster.lock().clone();
+        let prepared = self.shared.history.prepare_publication(&cluster, leader);
+        prepared
+            .map(drop)
+            .map_err(io("write the history file in", &self.config().data_dir))
     }
 
     /// `reported` holds the leader and the number of copies as they were last logged.

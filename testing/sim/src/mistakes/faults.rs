@@ -19,12 +19,6 @@ pub(super) const KINDS: usize = 24;
 
 impl Site {
     pub(super) fn fault(&mut self, kinds: &[usize]) -> Outcome {
-        // A known limit: between its first election and its first publication, a history cannot be told from another.
-        let mut histories =
-            (0..self.members.len()).filter_map(|at| Some(self.running(at)?.history.own()));
-        if histories.any(|it| !it.is_untouched() && it.identity().history.mark.is_none()) {
-            return Ok(());
-        }
         let (at, ticks) = (self.rng.below(self.members.len()), self.rng.range(1, 60));
         let is_founder = at < self.founders;
         match self.rng.one_of(kinds) {
@@ -47,6 +41,7 @@ impl Site {
             }
             15 | 16 => self.damage_log(at),
             17 => self.fail_disk(at, ticks),
+            18 if self.is_whole() && self.rng.per_mille(500) => self.interrupt_bootstrap(at)?,
             18 => (0..self.members.len()).for_each(|at| self.swap_volume(at)),
             19 if is_founder => self.restore(at, "simulated", self.tick)?,
             20 if is_founder => {
@@ -60,6 +55,27 @@ impl Site {
         if self.running(at).is_none() && self.rng.per_mille(200) {
             self.fail_disk(at, ticks);
         }
+        Ok(())
+    }
+
+    /// All volumes are late, and all but one return just after the first election of the second bootstrap.
+    fn interrupt_bootstrap(&mut self, kept: usize) -> Outcome {
+        (0..self.members.len()).for_each(|at| self.swap_volume(at));
+        for _ in 0..super::FAULT_TICKS {
+            if self
+                .running(kept)
+                .is_some_and(|it| !it.history.own().is_untouched())
+            {
+                break;
+            }
+            self.step()?;
+        }
+        (0..self.rng.range(0, 3)).try_for_each(|_| self.step())?;
+        self.note(kept, "bootstraps interrupted");
+        self.stop(kept, 1);
+        (0..self.members.len())
+            .filter(|at| *at != kept)
+            .for_each(|at| self.swap_volume(at));
         Ok(())
     }
 

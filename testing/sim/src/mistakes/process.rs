@@ -22,7 +22,7 @@ use prost::Message as _;
 
 use super::{Outcome, Site, has_key};
 use crate::host::Network as _;
-use crate::member::{Member, Running, name, publication};
+use crate::member::{Member, Running, name};
 use crate::safety::Safety;
 
 /// What the stages of a member have produced.
@@ -118,8 +118,11 @@ impl Site {
             running.cluster().version.is_some(),
         );
         if !self.machines[at].serves && !own.is_untouched() {
-            let id = self.propose(at, publication(at, self.members[at].id));
-            self.machines[at].requests.insert(id, None);
+            let (request, is_final) = running.publication(at);
+            let id = self.propose(at, request);
+            self.machines[at]
+                .requests
+                .extend(is_final.then_some((id, None)));
         } else if self.machines[at].serves && !has_version {
             let cluster_version_set = Some(ClusterVersionSetRequest {
                 ver: ["3.6.0", "3.7.0", "3.7.0"][self.rng.below(3)].into(),

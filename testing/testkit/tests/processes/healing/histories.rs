@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite, Ferrite02};
-use ferrite_testkit::{Builder, Cluster, Member, WAIT_TIMEOUT, pb};
+use ferrite_testkit::{Builder, Cluster, Member, WAIT_TIMEOUT, pb, put_until_accepted, wait_until};
 
 use super::mistakes::{add_voter, mount, unmount};
 use super::rejoin::{filled_cluster, id_of, votes_again, wipe};
@@ -83,6 +83,36 @@ pub(super) async fn late_volumes_stay_apart(cluster: &Cluster) {
 async fn a_volume_that_returns_after_a_second_bootstrap_waits_for_the_other_volumes() {
     let _shared = beside_others().await;
     late_volumes_stay_apart(&filled_cluster(Cluster::builder().members(3)).await).await;
+}
+
+#[tokio::test]
+#[ignore = "needs failpoints"]
+async fn the_directory_of_an_interrupted_second_bootstrap_elects_no_old_member() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().members(3).start().await;
+    put(&cluster.client(2), "key", "old").await;
+    // The member 2 stores that the others have published themselves.
+    cluster.member(2).terminate().await;
+    put_until_accepted(&cluster.client(0), "missed").await;
+    let founders = &cluster.members()[..2];
+    founders.iter().for_each(unmount);
+    for member in founders {
+        member.start_once_in(
+            &[("GOFAIL_FAILPOINTS", "beforeApplyOneEntryNormal=panic")],
+            &[],
+        );
+    }
+    wait_until("the first entry of a leader is committed", async || {
+        founders.iter().any(|it| it.exited().is_some())
+    })
+    .await;
+    founders.iter().for_each(Member::kill9);
+    cluster.member(0).start();
+    cluster.member(2).start();
+    waits_for(cluster.member(0), ANOTHER_HISTORY).await;
+    founders.iter().for_each(mount);
+    cluster.member(2).ready(WAIT_TIMEOUT).await;
+    assert!(get(&cluster.client(2), "missed").await.is_some());
 }
 
 #[tokio::test]
