@@ -324,7 +324,7 @@ impl Witness {
         self.note_for_report(&message);
         match message.msg_type() {
             MsgVote | MsgPreVote => self.vote(&message),
-            MsgPreVoteResp if self.lease_ticks == 0 => self
+            MsgPreVoteResp if message.reject && self.lease_ticks == 0 => self
                 .at_once
                 .extend(self.announcement.remind(&self.record, &message)),
             // The sender learns the newer term.
