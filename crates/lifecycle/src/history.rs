@@ -156,7 +156,7 @@ pub struct Introduction {
     pub knows_receiver: bool,
     /// The sender's log is new and has no mark, so the sender has published itself at most provisionally.
     pub awaits_mark: bool,
-    /// The sender's history has a mark, and the final publication of the receiver.
+    /// The sender's history has the final publication of the receiver.
     pub expects_mark: bool,
     /// The sender is a leader.
     pub leads: bool,

@@ -71,8 +71,7 @@ impl HistoryFilter {
         Introduction {
             history,
             awaits_mark: history.mark.is_none() && self.awaits_mark(cluster),
-            expects_mark: history.mark.is_some()
-                && cluster.member(to).is_some_and(has_published_finally),
+            expects_mark: cluster.member(to).is_some_and(has_published_finally),
             is_untouched: self.own.is_untouched(),
             knows_receiver: cluster.member(to).is_some_and(has_published),
             leads,
@@ -92,15 +91,15 @@ impl HistoryFilter {
     /// # Errors
     /// The history file cannot be written.
     pub fn prepare_publication(&self, cluster: &Cluster, leader: MemberId) -> io::Result<bool> {
-        // The other members of its future take the mark from this one.
+        // The only member needs no other one to apply its publication.
         let is_alone = leader == self.own.identity().member_id && cluster.members.len() == 1;
         if !self.awaits_mark(cluster) || is_alone {
             return Ok(true);
         }
-        if !has_begun(cluster) {
+        if !has_begun(cluster) || leader == MemberId::NONE {
             return Ok(false);
         }
-        // A snapshot may have replaced the first publication. Its sender has stated the mark, unless it runs etcd.
+        // A snapshot may have replaced the first publication. The leader has stated the mark, unless it runs etcd.
         self.own
             .end_wait_for_mark(self.history_of(leader).unwrap_or_default())?;
         Ok(true)
@@ -192,5 +191,69 @@ impl HistoryFilter {
     /// Returns the members that were refused since the last call.
     pub fn take_refused(&self) -> BTreeSet<MemberId> {
         std::mem::take(&mut self.refused.lock())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ferrite_datadir::disk::Disk;
+    use ferrite_lifecycle::history::provisional_urls;
+    use ferrite_membership::{ClusterId, Member};
+
+    use super::*;
+    use crate::recovery::recover::recover_on;
+
+    const LEADER: MemberId = MemberId(7);
+
+    /// Starts a founder on this directory.
+    fn start(directory: &tempfile::TempDir) -> HistoryFilter {
+        let config = crate::config::tests::alone(directory.path());
+        std::fs::create_dir_all(config.snap_dir()).expect("the directories");
+        let recovered = recover_on(&Disk::real(), &config, None).expect("a new member");
+        HistoryFilter::new(recovered.history, 1)
+    }
+
+    /// A membership in which the leader has published these URLs.
+    fn published(client_urls: Vec<String>) -> Cluster {
+        let leader = Member {
+            id: LEADER,
+            client_urls,
+            ..Member::default()
+        };
+        Cluster::from_members(ClusterId(1), [leader])
+    }
+
+    #[test]
+    fn a_founder_with_a_snapshot_awaits_its_mark_until_it_has_a_leader() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (filter, cluster) = (start(&directory), published(vec!["http://a:1".into()]));
+        let prepare = |leader| {
+            filter
+                .prepare_publication(&cluster, leader)
+                .expect("a disk")
+        };
+        assert!(!prepare(MemberId::NONE));
+        assert!(filter.introduction(&cluster, false, LEADER).awaits_mark);
+        let mut stated = Introduction::default();
+        stated.history.mark = Some(5);
+        assert_eq!(
+            filter.judge(&Gate::default(), &cluster, LEADER, stated),
+            Verdict::Admit
+        );
+        assert!(prepare(LEADER));
+        assert_eq!(filter.own().identity().history.mark, Some(5));
+    }
+
+    #[test]
+    fn a_member_without_a_mark_states_a_final_publication_too() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (filter, urls) = (start(&directory), vec!["http://a:1".to_owned()]);
+        let expects_mark = |urls| {
+            filter
+                .introduction(&published(urls), false, LEADER)
+                .expects_mark
+        };
+        assert!(!expects_mark(provisional_urls(&urls)));
+        assert!(expects_mark(urls));
     }
 }
