@@ -101,8 +101,8 @@ pub struct Found {
     pub identity: Identity,
     /// Whether this start has created the log.
     pub is_new: bool,
-    /// It has created the log for a cluster in which no member has published itself.
-    pub is_cluster_new: bool,
+    /// It has created the log for an ID that another bootstrap may repeat, and that is not known to have been published.
+    pub is_new_founder: bool,
     /// The term of the last entry; 0 for an empty log.
     pub last_term: Term,
     /// The term of the last applied entry.
@@ -152,7 +152,7 @@ impl HistoryFile {
             identity.history.origin = Some(found.origin);
         }
         let awaits_mark = identity.history.mark.is_none()
-            && (is_untouched || found.is_cluster_new || earlier.is_some_and(|it| it.awaits_mark));
+            && (is_untouched || found.is_new_founder || earlier.is_some_and(|it| it.awaits_mark));
         let file = HistoryFile {
             disk: disk.clone(),
             path: path(data_dir),

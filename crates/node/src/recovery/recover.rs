@@ -316,6 +316,15 @@ fn begins_with_restore(
     Ok(record.index > LogIndex::ZERO && !bootstraps.contains(&known_history(disk, config)?.origin))
 }
 
+/// Whether the ID `own` follows from the flags, and `cluster` does not show it as published. The ID of an added member never repeats.
+pub(super) fn is_new_founder(config: &Config, cluster: &Cluster, own: MemberId) -> bool {
+    cluster.member(own).is_some_and(|it| {
+        !has_published(it)
+            && own
+                == ferrite_membership::member_id(&it.peer_urls, &config.initial_cluster_token, None)
+    })
+}
+
 fn found(identity: Identity, storage: &MemStorage, applier: &Applier, is_restored: bool) -> Found {
     let applied_term = applier.progress().term;
     let origin = origin_of(
@@ -332,7 +341,7 @@ fn found(identity: Identity, storage: &MemStorage, applier: &Applier, is_restore
     Found {
         identity,
         is_new: false,
-        is_cluster_new: false,
+        is_new_founder: false,
         last_term: storage
             .log()
             .iter()
@@ -457,7 +466,7 @@ fn create(
             config,
             Found {
                 is_new: true,
-                is_cluster_new: !cluster.members.values().any(has_published),
+                is_new_founder: is_new_founder(config, cluster, own),
                 ..found(identity, &storage, &applier, false)
             },
         )?,

@@ -8,7 +8,7 @@ use ferrite_datadir::fault_marker::Marker;
 use ferrite_datadir::history_file::{Found, HistoryFile};
 use ferrite_datadir::witness_file::{self, path};
 use ferrite_lifecycle::directory::Identity;
-use ferrite_lifecycle::history::{EMPTY_REVISION, History, has_published};
+use ferrite_lifecycle::history::{EMPTY_REVISION, History};
 use ferrite_membership::{Cluster, Member};
 use ferrite_wal::Wal;
 use ferrite_wal::fs::{LogFile, OpenMode};
@@ -16,7 +16,7 @@ use ferrite_witness::Record;
 
 use super::error::{StartError, io};
 use super::log_fault::LogFault;
-use super::recover::open_history;
+use super::recover::{is_new_founder, open_history};
 use crate::config::Config;
 
 /// Everything that a witness starts from.
@@ -140,7 +140,7 @@ fn open(
             history: stated.map(|(history, _)| history).unwrap_or_default(),
         },
         is_new: stated.is_some(),
-        is_cluster_new: stated.is_some_and(|(_, it)| !it.members.values().any(has_published)),
+        is_new_founder: stated.is_some_and(|(_, it)| is_new_founder(config, it, record.id)),
         last_term: record.last().0,
         applied_term: record.committed().0,
         origin: EMPTY_REVISION,

@@ -274,6 +274,8 @@ impl Addresses {
             );
         }
         let mut client_urls = values.urls("advertise-client-urls");
+        // The list is sorted. etcd drops repeated URLs too, and a repeated one would mark the publication as provisional.
+        client_urls.dedup_by_key(|url| url.to_string());
         // If `--listen-client-urls` is set, the default does not apply, except in a configuration file.
         if !values.is_from_file()
             && values.is_set("listen-client-urls")

@@ -476,7 +476,7 @@ impl<R> RaftStage<R> {
             matches!(
                 message.msg_type(),
                 MessageType::MsgPreVote | MessageType::MsgVote
-            )
+            ) && !wire::is_commit_notice(message)
         };
         self.ignored.contains(&message.from)
             || (self.gate.restraint() == Restraint::NoVote && asks_for_vote())

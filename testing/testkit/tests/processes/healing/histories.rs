@@ -89,7 +89,13 @@ async fn a_volume_that_returns_after_a_second_bootstrap_waits_for_the_other_volu
 #[ignore = "needs failpoints"]
 async fn the_directory_of_an_interrupted_second_bootstrap_elects_no_old_member() {
     let _shared = beside_others().await;
-    let cluster = Cluster::builder().members(3).start().await;
+    // A repeated URL must not make the final publication look like a provisional one.
+    let repeated = ["--advertise-client-urls=http://127.0.0.1:1,http://127.0.0.1:1"];
+    let cluster = Cluster::builder()
+        .members(3)
+        .extra_args_at(0, &repeated)
+        .start()
+        .await;
     put(&cluster.client(2), "key", "old").await;
     // The member 2 stores that the others have published themselves.
     cluster.member(2).terminate().await;
