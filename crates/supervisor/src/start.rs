@@ -455,7 +455,7 @@ impl Start<'_> {
     }
 
     fn check_version(&self, cluster: &Cluster) -> Result<(), StartError> {
-        let text = "incompatible with current running cluster: its version is not one that this program can join, or a downgrade is under way (see etcdctl endpoint status)";
+        let text = "incompatible with current running cluster: its version is not one that this program can join, or a downgrade is under way (see etcdctl endpoint status). If the cluster has never had a leader, start its members with --initial-cluster-state=new";
         (self.members.is_compatible(cluster).then_some(()))
             .ok_or_else(|| StartError::Config(text.into()))
     }
