@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::Cluster;
-use ferrite_proto::raftpb::{Entry, EntryType};
+use ferrite_proto::raftpb::{Entry, EntryType, Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId};
 use ferrite_witness::wire;
 
@@ -63,6 +63,23 @@ impl<R> RaftStage<R> {
     /// The entries of `--force-new-cluster` have the term of the old leader, so its later appends would fit behind them.
     pub fn ignore_members(&mut self, removed: BTreeSet<MemberId>) {
         self.ignored = removed;
+    }
+
+    /// The notice for a candidate that still counts this removed member. A leader that has removed itself may be the only one that
+    /// knows of that commit. It cannot lead again, and it refuses its vote if its log is longer.
+    pub(super) fn notice_of_own_removal(&self, request: &Message) -> Option<Message> {
+        if !matches!(
+            request.msg_type(),
+            MessageType::MsgPreVote | MessageType::MsgVote
+        ) {
+            return None;
+        }
+        let (id, members) = (self.params.id, self.raw.config().conf_state());
+        if members.voters.contains(&id) || members.learners.contains(&id) {
+            return None;
+        }
+        let index = self.raw.basic_status().hard_state.commit;
+        wire::commit_notice(id, request.from, (self.raw.entry_term(index).ok()?, index))
     }
 
     /// Tells the core the last index that may take effect.

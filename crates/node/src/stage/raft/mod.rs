@@ -496,6 +496,7 @@ impl<R> RaftStage<R> {
                 self.raw.learn_commit(message.log_term, message.index)
             }
             Input::Peer(message) => {
+                effects.send.extend(self.notice_of_own_removal(&message));
                 self.note_database(&message);
                 if self.note_witness(&message)
                     && self.note_report(&message, effects)

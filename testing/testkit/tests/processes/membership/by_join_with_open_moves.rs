@@ -290,3 +290,23 @@ async fn a_member_learns_from_the_witness_that_a_removal_is_committed() {
 async fn etcd_learns_from_the_witness_that_a_removal_is_committed() {
     learn_removal_from_witness(Etcd).await;
 }
+
+/// The removed member has the longer log, so it refuses the vote that the other one still needs.
+#[tokio::test]
+async fn the_last_voter_learns_from_the_removed_one_that_the_removal_is_committed() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().members(2).start().await;
+    let members = calls::members(&cluster.client(0)).await;
+    let removed = members.iter().find(|it| it.name == "m0").expect("a member");
+    kill(&cluster, &[0, 1]);
+    level_logs(&cluster, [0, 1]);
+    let removal = || Some(Change::Remove(ferrite_proto::MemberId(removed.id), None));
+    append(&cluster, 0, removal(), true);
+    append(&cluster, 0, None, false);
+    append(&cluster, 1, removal(), false);
+    cluster.member(0).start();
+    cluster.member(0).exit(ferrite_testkit::WAIT_TIMEOUT).await;
+    cluster.member(0).start();
+    cluster.member(1).start();
+    put_until_accepted(&cluster.client(1), "after").await;
+}
