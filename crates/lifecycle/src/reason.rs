@@ -12,7 +12,7 @@ pub enum Reason {
     HealedAgain,
     /// An operator or a rejoin has removed the ID.
     #[error(
-        "the ID of this member was removed, and no member tells whether a rejoin has replaced it"
+        "the ID of this member was removed, and no member tells whether a rejoin has replaced it, or the voters have not confirmed the removal"
     )]
     UnexplainedRemoval,
     /// The member reaches this many of so many voters.
@@ -90,7 +90,7 @@ impl Reason {
             Reason::HealedAgain => (State::Start, "If this repeats, check the disk"),
             Reason::UnexplainedRemoval => (
                 State::Removed,
-                "Start the other members. If this member was removed on purpose, stop it",
+                "Start the other members, and let them reach this one: they may need it to learn of the removal. If this member was removed on purpose, stop it when the others accept writes",
             ),
             Reason::FewVoters(..) => (
                 State::Quorum,

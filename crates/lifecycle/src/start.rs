@@ -466,8 +466,9 @@ pub enum Removal {
     Final,
 }
 
-/// Decides for a member that has learned of its removal. Returns `None` if the answers cannot tell.
-pub fn after_removal(own: Identity, own_urls: &[String], answers: &Answers) -> Option<Removal> {
+/// Returns the newest statement of a member's removal, if a remaining voter has applied that removal too. Until then the removed
+/// member must run, because the voters may need it to learn of the commit.
+pub fn confirmation_of_removal(own: Identity, answers: &Answers) -> Option<&Running> {
     let has_applied = |it: &&Running| {
         let is_removed = match it.role() {
             Some(_) => it.cluster.is_removed(own.member_id),
@@ -477,6 +478,15 @@ pub fn after_removal(own: Identity, own_urls: &[String], answers: &Answers) -> O
     };
     let informed = sources(answers).map(|(_, it)| it).filter(has_applied);
     let newest = informed.max_by_key(|it| it.role().map(|role| role.applied))?;
+    (newest.cluster.voters())
+        .filter_map(|voter| running_at(answers, &real_urls(voter)))
+        .any(|it| has_applied(&it))
+        .then_some(newest)
+}
+
+/// Decides for a member that has learned of its removal. Returns `None` if the answers cannot tell.
+pub fn after_removal(own: Identity, own_urls: &[String], answers: &Answers) -> Option<Removal> {
+    let newest = confirmation_of_removal(own, answers)?;
     let mut entries = Entries::at(&newest.cluster, own_urls).iter();
     // etcd does not know a successor that a removal has named. A voter of Ferrite that is silent or behind may.
     let is_etcd = |voter: &Member| {

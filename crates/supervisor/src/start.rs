@@ -545,40 +545,45 @@ pub fn would_rejoin(disk: &Disk, config: &Config) -> bool {
     remedy(defect, identity, config.maintenance.auto_rejoin, Force::Off) == Remedy::Rejoin
 }
 
-/// Finds out why the ID in `own` was removed, and marks the log as lost if a rejoin has replaced it. `urls` are those of the
-/// members that it knows. Returns `None` while none of them can tell. With `--join`, the next start asks instead.
+/// Finds out why the ID in `own` was removed, and marks the log as lost if a rejoin has replaced it. `cluster` is the
+/// membership that it has applied. Returns `None` while the voters have not confirmed the removal, or cannot tell its cause. With `--join`,
+/// the next start asks for the cause.
 ///
 /// # Errors
 /// The marker cannot be written.
 pub fn after_removal(
     disk: &Disk,
-    config: &Config,
+    supervisor: &Supervisor,
     members: &dyn Members,
     own: &Arc<HistoryFile>,
-    urls: &[String],
+    cluster: &Cluster,
 ) -> Result<Option<Removal>, StartError> {
+    let config = supervisor.config();
     if config.join.is_some() {
+        if !supervisor.read(|it| it.may_end(own.identity())) {
+            return Ok(None);
+        }
         let marker = Marker::of_running(disk, &config.directory(), own);
         marker
             .write(&LogFault::Removed.to_string())
             .map_err(io("write", marker.path()))?;
         return Ok(Some(Removal::Replaced));
     }
-    let Some(flags) = config
-        .maintenance
-        .auto_rejoin
-        .then(|| flags_of(config).ok())
-        .flatten()
-    else {
+    let flags = flags_of(config).ok().filter(|it| it.auto_rejoin);
+    if flags.is_none() && supervisor.read(|it| it.is_refused_by_voter(cluster)) {
         return Ok(Some(Removal::Final));
+    }
+    let own_urls = flags
+        .as_ref()
+        .map_or(&config.peer_urls[..], Flags::own_urls);
+    let mut urls: Vec<String> = cluster.members.values().flat_map(real_urls).collect();
+    urls.extend(flags.iter().flat_map(Flags::other_urls));
+    urls.retain(|url| !own_urls.contains(url));
+    let answers = survey(members, own_urls, &urls);
+    let removal = match flags {
+        Some(_) => start::after_removal(own.identity(), own_urls, &answers),
+        None => start::confirmation_of_removal(own.identity(), &answers).map(|_| Removal::Final),
     };
-    let mut urls = [urls, &flags.other_urls()].concat();
-    urls.retain(|url| !flags.own_urls().contains(url));
-    let removal = start::after_removal(
-        own.identity(),
-        flags.own_urls(),
-        &survey(members, flags.own_urls(), &urls),
-    );
     if removal == Some(Removal::Replaced) {
         lost_log::mark_replaced(&Marker::of_running(disk, &config.directory(), own))?;
     }

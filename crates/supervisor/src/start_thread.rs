@@ -7,7 +7,6 @@ use ferrite_datadir::disk::Disk;
 use ferrite_lifecycle::answer::{Answers, Request};
 use ferrite_lifecycle::join::search::{Found, Search};
 use ferrite_lifecycle::start::{LISTEN_TIME, Removal};
-use ferrite_lifecycle::succession::real_urls;
 use ferrite_lifecycle::{Backoff, Reason, State, Topic, Wait, repair};
 use ferrite_membership::{Cluster, ClusterId};
 use ferrite_node::background::versions;
@@ -111,14 +110,13 @@ pub fn start(
     Ok(started)
 }
 
-/// Waits until the other members tell why this one was removed.
+/// Waits until the other members confirm the removal of this one, and tell its cause. Raft keeps running meanwhile.
 ///
 /// # Errors
 /// The log cannot be marked as lost.
 pub fn cause_of_removal(process: &Process, runtime: Handle) -> Result<Removal, StartError> {
     let (supervisor, seen) = (&process.supervisor, process.observe());
     let (config, disk) = (supervisor.config(), process.disk());
-    let urls: Vec<String> = seen.cluster.members.values().flat_map(real_urls).collect();
     let (members, mut backoff) = (
         PeerPorts {
             supervisor,
@@ -127,15 +125,17 @@ pub fn cause_of_removal(process: &Process, runtime: Handle) -> Result<Removal, S
         },
         Backoff::up_to(PAUSE_MAX),
     );
+    let overdue_at = supervisor.uptime() + config.election_timeout();
     loop {
         if let Some(removal) =
-            start::after_removal(disk, config, &members, process.history(), &urls)?
+            start::after_removal(disk, supervisor, &members, process.history(), &seen.cluster)?
         {
             return Ok(removal);
         }
-        let wait = Reason::UnexplainedRemoval.wait();
+        if supervisor.uptime() > overdue_at {
+            supervisor.set_wait(Topic::Start, Some(Reason::UnexplainedRemoval.wait()));
+        }
         std::thread::sleep(backoff.pause());
-        supervisor.set_wait(Topic::Start, Some(wait));
     }
 }
 

@@ -265,15 +265,8 @@ impl World {
             id = newest.find(|id| ids.contains(id)).unwrap_or(id);
         }
         let learner = cluster.member(id).is_some_and(|found| found.is_learner);
-        let cluster_of_two = cluster.voters().count() == 2;
         if !learner && (cluster.voters().count() < 2 || !cluster.is_ready_to_remove_voter(id)) {
             return;
-        }
-        // If the leader of a cluster of two is removed and has the longer log, the other voter may never be
-        // elected.
-        let leads = self.leader().map(|leader| self.members[leader].id);
-        if cluster_of_two && leads == Some(id) {
-            return self.hand_over();
         }
         self.remove(member_index, id);
     }

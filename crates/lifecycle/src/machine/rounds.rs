@@ -11,6 +11,7 @@ use super::event::{Action, Event, Task, Work};
 use super::state::{Machine, Phase};
 use super::tasks::of_own_history;
 use crate::answer::{Answer, Answers};
+use crate::directory::Identity;
 use crate::generation::{Generation, Generations, Testimony};
 use crate::join::admission::newcomer;
 use crate::join::hindrance::Hindrance;
@@ -72,15 +73,7 @@ impl Machine {
             run.is_complete = false;
             self.backoff.reset();
         }
-        let is_refused = is_removed(
-            seen.identity,
-            &self.record.standing,
-            &Answers::new(),
-            &self.run.refusing,
-        );
-        if self.joins()
-            && (is_refused || (self.record.trusted.is_some() && self.record == self.stored))
-        {
+        if self.joins() && self.may_end(seen.identity) {
             return vec![Action::End];
         }
         let mut actions = Vec::from_iter(self.store());
@@ -92,6 +85,15 @@ impl Machine {
             actions.push(self.search(seen));
         }
         actions
+    }
+
+    /// Whether a member with `--join` may give up its log. That it has applied its own removal is not enough: the remaining voters
+    /// may need this member to learn of the commit.
+    pub fn may_end(&self, own: Identity) -> bool {
+        let (standing, refusing) = (&self.record.standing, &self.run.refusing);
+        self.run.is_removal_stated
+            || is_removed(own, standing, &Answers::new(), refusing)
+            || (self.record.trusted.is_some() && self.record == self.stored)
     }
 
     fn task(&self, work: Work) -> Task {
@@ -178,6 +180,7 @@ impl Machine {
             &found.answers,
             &self.run.refusing,
         ) {
+            self.run.is_removal_stated = true;
             return vec![Action::End];
         }
         if !self.joins() {

@@ -82,6 +82,8 @@ pub(super) struct RunState {
     pub(super) other_tokens: BTreeMap<MemberId, u64>,
     /// The members that have refused its connections, because its ID is removed.
     pub(super) refusing: BTreeSet<MemberId>,
+    /// The answers to a search have proved that its ID is removed.
+    pub(super) is_removal_stated: bool,
     /// An operator waits until the record is stored.
     pub(super) owes_confirmation: bool,
     pub(super) hindrance: Option<Hindrance>,
@@ -235,6 +237,11 @@ impl Machine {
     pub fn refused_by(&mut self, id: MemberId) -> bool {
         self.run.refusing.insert(id);
         !self.joins()
+    }
+
+    /// Whether a member that is no learner in `cluster` has refused this one as removed.
+    pub fn is_refused_by_voter(&self, cluster: &Cluster) -> bool {
+        (self.run.refusing.iter()).any(|id| cluster.member(*id).is_none_or(|it| !it.is_learner))
     }
 
     /// An operator, or the member that an operator has asked, gives these orders. They hold once the record is stored.

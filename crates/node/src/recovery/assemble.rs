@@ -199,8 +199,7 @@ fn raft_config(
         requester_confirms_reads: true,
         counts_late_votes: true,
         disable_conf_change_validation: false,
-        // A removed leader keeps leading until it stops one second later. In a cluster of two, the other member
-        // learns only from its heartbeats that the removal is committed, and could not win an election without that.
+        // A removed leader keeps leading until it stops, so that its heartbeats tell the other members that the removal is committed.
         step_down_on_removal: false,
         seed: id.0 ^ seed.rotate_left(32),
     }

@@ -213,8 +213,8 @@ async fn end_after_removal(
     let cause = program.restart_if_replaced(Process::of_member(supervisor, node));
     let joins = node.config().join.is_some();
     let stop_clients = async {
-        // The client that has removed this member gets its response first. With `--join`, only a leader waits, until the others know of it.
-        if !joins || node.status().is_leader() {
+        // The client that has removed this member gets its response first.
+        if !joins {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         node.watch_hub().close();

@@ -5,7 +5,6 @@ use std::io::Read;
 use bytes::Bytes;
 use ferrite_datadir::history_file::read_identity;
 use ferrite_lifecycle::start::Removal;
-use ferrite_lifecycle::succession::real_urls;
 use ferrite_node::recovery::recover::Recovered;
 use ferrite_peer::{BoxError, RevisionsRequest, SnapshotOffer, SnapshotRequest};
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message};
@@ -156,18 +155,12 @@ impl Site {
     pub(super) fn end_removed(&mut self, at: usize) {
         let removal = self.with_ports(at, |site, ports| {
             let (member, running) = (&site.members[at], site.running(at)?);
-            let urls: Vec<String> = running
-                .cluster()
-                .members
-                .values()
-                .flat_map(real_urls)
-                .collect();
             after_removal(
                 &member.faulty_disk,
-                &member.config,
+                &member.supervisor,
                 ports,
                 running.history.own(),
-                &urls,
+                running.cluster(),
             )
             .transpose()
         });

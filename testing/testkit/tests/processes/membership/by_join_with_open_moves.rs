@@ -11,7 +11,7 @@ use ferrite_wal::Wal;
 use prost::Message as _;
 
 use super::by_join::{
-    machines, members_until, new_url, order, start, start_at, three_voters, vote,
+    machines, members_until, new_url, order, says, start, start_at, three_voters, vote,
 };
 use super::by_join_beside_copies::{copy_voters, kill};
 use crate::beside_others;
@@ -292,21 +292,39 @@ async fn etcd_learns_from_the_witness_that_a_removal_is_committed() {
 }
 
 /// The removed member has the longer log, so it refuses the vote that the other one still needs.
-#[tokio::test]
-async fn the_last_voter_learns_from_the_removed_one_that_the_removal_is_committed() {
-    let _shared = beside_others().await;
-    let cluster = Cluster::builder().members(2).start().await;
+async fn learn_removal_from_removed_member(cluster: &Cluster, start: impl Fn(usize)) {
+    cluster.wait_healthy().await;
     let members = calls::members(&cluster.client(0)).await;
     let removed = members.iter().find(|it| it.name == "m0").expect("a member");
-    kill(&cluster, &[0, 1]);
-    level_logs(&cluster, [0, 1]);
+    kill(cluster, &[0, 1]);
+    level_logs(cluster, [0, 1]);
     let removal = || Some(Change::Remove(ferrite_proto::MemberId(removed.id), None));
-    append(&cluster, 0, removal(), true);
-    append(&cluster, 0, None, false);
-    append(&cluster, 1, removal(), false);
-    cluster.member(0).start();
-    cluster.member(0).exit(ferrite_testkit::WAIT_TIMEOUT).await;
-    cluster.member(0).start();
-    cluster.member(1).start();
+    append(cluster, 0, removal(), true);
+    append(cluster, 0, None, false);
+    append(cluster, 1, removal(), false);
+    start(0);
+    says(cluster, 0, "the voters have not confirmed the removal").await;
+    start(1);
     put_until_accepted(&cluster.client(1), "after").await;
+}
+
+#[tokio::test]
+async fn a_removed_member_runs_until_the_last_voter_knows_of_the_removal() {
+    let _shared = beside_others().await;
+    for flag in ["--auto-rejoin=true", "--auto-rejoin=false"] {
+        let cluster = machines(2).extra_args(&[flag]).start().await;
+        learn_removal_from_removed_member(&cluster, |at| cluster.member(at).start()).await;
+        cluster.member(0).exit(ferrite_testkit::WAIT_TIMEOUT).await;
+    }
+}
+
+#[tokio::test]
+async fn a_removed_member_keeps_its_log_until_the_last_voter_knows_of_the_removal() {
+    let _shared = beside_others().await;
+    let cluster = machines(2).build();
+    let flags = ["--auto-init", "--cluster-size=2"];
+    start(&cluster, &[0, 1], &flags);
+    vote(&cluster, &[0, 1]).await;
+    learn_removal_from_removed_member(&cluster, |at| start(&cluster, &[at], &flags)).await;
+    says(&cluster, 0, "etcdctl member admit").await;
 }
