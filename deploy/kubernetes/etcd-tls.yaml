@@ -31,7 +31,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
   # The pods of another namespace may need the class, such as those from which this release was copied.
   annotations:
     helm.sh/resource-policy: keep
@@ -48,7 +48,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 spec:
   # `kubectl drain` evicts one member at a time, and waits until it is ready on another node.
   maxUnavailable: 1
@@ -65,7 +65,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -76,7 +76,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -87,7 +87,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [get]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [data-etcd-0, data-etcd-1, data-etcd-2, data-etcd-3, data-etcd-4, data-etcd-5, data-etcd-6, data-etcd-7, data-etcd-8], verbs: [get]}
@@ -112,7 +112,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [get]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [data-etcd-0, data-etcd-1, data-etcd-2, data-etcd-3, data-etcd-4, data-etcd-5, data-etcd-6, data-etcd-7, data-etcd-8], verbs: [get]}
@@ -128,7 +128,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -146,7 +146,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -164,7 +164,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 spec:
   # Gives each pod a DNS name before it is ready. Members need these names to find each other, and are ready only after that.
   clusterIP: None
@@ -186,7 +186,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 spec:
   selector:
     app: etcd
@@ -204,7 +204,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 data:
   members: "3"
 ---
@@ -217,7 +217,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
   annotations:
     ferrite/values: "97f36bdd5285f18e"
 spec:
@@ -278,7 +278,7 @@ spec:
       # Announces the address, executes a restore or a recovery, and keeps the data of a replaced cluster from running.
       initContainers:
         - name: prepare
-          image: "ferrite-etcd:0.3.0"
+          image: "ferrite-etcd:0.4.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -326,7 +326,7 @@ spec:
               readOnly: true
       containers:
         - name: etcd
-          image: "ferrite-etcd:0.3.0"
+          image: "ferrite-etcd:0.4.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -490,7 +490,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 spec:
   replicas: 1
   # The controller of an earlier revision is idle. So with an image that does not start, no member is replaced.
@@ -526,7 +526,7 @@ spec:
       priorityClassName: "etcd"
       containers:
         - name: controller
-          image: "ferrite-etcd:0.3.0"
+          image: "ferrite-etcd:0.4.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

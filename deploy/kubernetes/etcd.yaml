@@ -18,7 +18,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
   # The pods of another namespace may need the class, such as those from which this release was copied.
   annotations:
     helm.sh/resource-policy: keep
@@ -35,7 +35,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 spec:
   # `kubectl drain` evicts one member at a time, and waits until it is ready on another node.
   maxUnavailable: 1
@@ -52,7 +52,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -63,7 +63,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -74,7 +74,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [get]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [data-etcd-0, data-etcd-1, data-etcd-2, data-etcd-3, data-etcd-4, data-etcd-5, data-etcd-6, data-etcd-7, data-etcd-8], verbs: [get]}
@@ -99,7 +99,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [get]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [data-etcd-0, data-etcd-1, data-etcd-2, data-etcd-3, data-etcd-4, data-etcd-5, data-etcd-6, data-etcd-7, data-etcd-8], verbs: [get]}
@@ -115,7 +115,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -133,7 +133,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -151,7 +151,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 spec:
   # Gives each pod a DNS name before it is ready. Members need these names to find each other, and are ready only after that.
   clusterIP: None
@@ -173,7 +173,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 spec:
   selector:
     app: etcd
@@ -191,7 +191,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 data:
   members: "3"
 ---
@@ -204,7 +204,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
   annotations:
     ferrite/values: "ed841f5aa06c86ce"
 spec:
@@ -265,7 +265,7 @@ spec:
       # Announces the address, executes a restore or a recovery, and keeps the data of a replaced cluster from running.
       initContainers:
         - name: prepare
-          image: "ferrite-etcd:0.3.0"
+          image: "ferrite-etcd:0.4.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -309,7 +309,7 @@ spec:
               mountPath: /var/lib/etcd
       containers:
         - name: etcd
-          image: "ferrite-etcd:0.3.0"
+          image: "ferrite-etcd:0.4.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -432,7 +432,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 spec:
   replicas: 1
   # The controller of an earlier revision is idle. So with an image that does not start, no member is replaced.
@@ -468,7 +468,7 @@ spec:
       priorityClassName: "etcd"
       containers:
         - name: controller
-          image: "ferrite-etcd:0.3.0"
+          image: "ferrite-etcd:0.4.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
