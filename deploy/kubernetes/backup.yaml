@@ -32,7 +32,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: etcd-bind-833d7301
+  name: etcd-bind-ecc2b9c7
   labels:
     app: etcd-bind
     app.kubernetes.io/component: bind

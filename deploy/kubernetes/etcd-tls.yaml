@@ -219,7 +219,7 @@ metadata:
     app.kubernetes.io/name: ferrite
     app.kubernetes.io/version: 0.4.0
   annotations:
-    ferrite/values: "97f36bdd5285f18e"
+    ferrite/values: "ae150dfeb2d732ba"
 spec:
   serviceName: etcd-peers
   replicas: 3
@@ -541,7 +541,7 @@ spec:
             - --name=etcd
             - --pki=/etc/etcd/pki
             - --members=3
-            - --values-digest=97f36bdd5285f18e
+            - --values-digest=ae150dfeb2d732ba
           env:
             - name: ETCDCTL_API
               value: "3"
