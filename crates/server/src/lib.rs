@@ -21,4 +21,5 @@ pub mod net;
 pub mod process;
 pub mod program;
 pub mod proxy;
+mod runtime;
 pub mod telemetry;

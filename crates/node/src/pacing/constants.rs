@@ -107,3 +107,8 @@ pub const PROBE_MARGIN: usize = 2;
 /// Most padding of the first such read. It then doubles while the reads are quick, so that it delays the member's responses by less
 /// than an election timeout. The leader may need them for its quorum.
 pub const PROBE_BYTES_FIRST: usize = 1 << 10;
+
+/// A thread for blocking work ends when it has been idle for this long. The allocator keeps the buffers that a thread has used until
+/// that thread ends: 3 MiB after one transfer of the database. The check of the directories goes to the idle threads in turn each
+/// second, so it keeps one thread alive for each whole second of this time.
+pub const IDLE_THREAD_LIFETIME: Duration = Duration::from_millis(1_500);

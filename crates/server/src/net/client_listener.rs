@@ -190,9 +190,7 @@ impl ClientServer {
                 unfinished: Arc::clone(&options.unfinished),
             };
             let stopped = stopped.clone();
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()?;
+            let runtime = crate::runtime::for_one_thread()?;
             let thread = std::thread::Builder::new()
                 .name(name)
                 .spawn(move || runtime.block_on(serve_connections(connections, server, stopped)))?;
@@ -205,9 +203,7 @@ impl ClientServer {
             let next = Arc::clone(&next);
             let connection_limit = options.connection_limit.clone();
             let stopped = stopped.clone();
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()?;
+            let runtime = crate::runtime::for_one_thread()?;
             let thread = std::thread::Builder::new()
                 .name("accept".into())
                 .spawn(move || {

@@ -64,10 +64,7 @@ pub enum Outcome {
 /// # Errors
 /// Returns a [`RunError`] if the member cannot start. A fatal error after the start ends the process.
 pub fn run(config: &Config) -> Result<Outcome, RunError> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(RunError::Runtime)?;
+    let runtime = crate::runtime::for_one_thread().map_err(RunError::Runtime)?;
     runtime.block_on(run_member(config))
 }
 

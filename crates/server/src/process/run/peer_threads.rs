@@ -2,7 +2,7 @@
 
 use std::io;
 
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::Handle;
 
 use crate::config::processors;
 
@@ -18,7 +18,7 @@ pub(super) fn count() -> usize {
 pub(super) fn start() -> io::Result<Vec<Handle>> {
     let mut runtimes = vec![Handle::current()];
     for index in 1..count() {
-        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let runtime = crate::runtime::for_one_thread()?;
         runtimes.push(runtime.handle().clone());
         std::thread::Builder::new()
             .name(format!("peer-{index}"))
