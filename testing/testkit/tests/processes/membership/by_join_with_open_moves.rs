@@ -1,5 +1,7 @@
 //! Members that were killed during a move of all voters or a change of the membership. Those moments are short, so the tests write the records that they leave.
 
+use std::time::Instant;
+
 use ferrite_datadir::disk::Disk;
 use ferrite_datadir::{orders_file, record_file};
 use ferrite_lifecycle::record::{Record, Standing};
@@ -7,7 +9,7 @@ use ferrite_lifecycle::rejoin::Change;
 use ferrite_proto::raftpb::{Entry, EntryType, HardState};
 use ferrite_testkit::ServerKind::{self, Etcd, Ferrite, Witness};
 use ferrite_testkit::{Cluster, calls, put_until_accepted, requests, wait_until};
-use ferrite_wal::Wal;
+use ferrite_wal::{Error as WalError, Wal};
 use prost::Message as _;
 
 use super::by_join::{
@@ -97,9 +99,15 @@ async fn a_voter_that_has_missed_the_end_of_a_move_learns_the_membership_without
 
 fn open_log(cluster: &Cluster, at: usize) -> (Wal, Vec<Entry>) {
     let directory = cluster.member(at).data_dir().join("member/wal");
-    let (log, read) =
-        Wal::open(&directory, &Default::default(), Default::default()).expect("a log");
-    (log, read.entries)
+    let deadline = Instant::now() + ferrite_testkit::WAIT_TIMEOUT;
+    loop {
+        match Wal::open(&directory, &Default::default(), Default::default()) {
+            Ok((log, read)) => return (log, read.entries),
+            // A process that another test is starting shares the locks of this one until it executes its program.
+            Err(WalError::Locked { .. }) if Instant::now() < deadline => std::thread::yield_now(),
+            Err(error) => panic!("{error}"),
+        }
+    }
 }
 
 /// Gives two stopped members the newer one of their logs, and the higher one of their terms.
