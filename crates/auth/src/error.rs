@@ -27,6 +27,9 @@ pub enum Error {
     /// The role name is empty.
     #[error("role name is empty")]
     RoleEmpty,
+    /// The name of a new user or role does not fit into the database file. etcd has no such error, and ends instead.
+    #[error("user or role name is longer than {} bytes", crate::NAME_BYTES_MAX)]
+    NameTooLong,
     /// The user does not exist, or the password is wrong.
     #[error("authentication failed, invalid user ID or password")]
     AuthFailed,

@@ -5,13 +5,22 @@ const OPEN: &[u8] = &[0];
 
 /// The end of a range. The open end is greater than all others.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum End {
+pub(crate) enum End {
     Before(Box<[u8]>),
     Open,
 }
 
 impl End {
-    fn is_after(&self, key: &[u8]) -> bool {
+    /// The end of a permission. As in etcd, an empty range end means a single key.
+    pub(crate) fn of(key: &[u8], range_end: &[u8]) -> End {
+        match range_end {
+            [] => End::Before([key, &[0]].concat().into()),
+            OPEN => End::Open,
+            _ => End::Before(range_end.into()),
+        }
+    }
+
+    pub(crate) fn is_after(&self, key: &[u8]) -> bool {
         match self {
             End::Before(end) => **end > *key,
             End::Open => true,
@@ -31,23 +40,22 @@ pub(crate) fn is_open(range_end: &[u8]) -> bool {
     range_end == OPEN
 }
 
+/// Whether the end of a range is before its start.
+pub(crate) fn is_reversed(key: &[u8], range_end: &[u8]) -> bool {
+    !range_end.is_empty() && !is_open(range_end) && range_end < key
+}
+
 /// Disjoint, non-adjacent ranges in key order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct KeyRanges(Vec<(Box<[u8]>, End)>);
 
 impl KeyRanges {
-    /// Builds the union of permissions. As in etcd, an empty range end means a single key.
+    /// Builds the union of permissions.
     pub(crate) fn of<'a>(grants: impl IntoIterator<Item = (&'a [u8], &'a [u8])>) -> Self {
         let mut ranges: Vec<(Box<[u8]>, End)> = grants
             .into_iter()
             .filter_map(|(key, range_end)| {
-                let end = if range_end.is_empty() {
-                    End::Before([key, &[0]].concat().into())
-                } else if is_open(range_end) {
-                    End::Open
-                } else {
-                    End::Before(range_end.into())
-                };
+                let end = End::of(key, range_end);
                 // Records of old versions may contain ranges whose end is before their start. They permit nothing.
                 end.is_after(key).then(|| (key.into(), end))
             })
@@ -76,7 +84,7 @@ impl KeyRanges {
 
     /// Whether the set contains `key` or, if `range_end` is not empty, the whole range.
     ///
-    /// A range whose end is before its start contains no keys. As in etcd, only its start is checked.
+    /// Of a range without keys, only the start is checked.
     pub(crate) fn cover(&self, key: &[u8], range_end: &[u8]) -> bool {
         match self.holding(key) {
             None => false,

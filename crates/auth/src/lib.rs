@@ -10,6 +10,8 @@ mod check;
 mod error;
 mod key_ranges;
 pub mod password;
+mod permission_order;
+mod reversed_range;
 mod state;
 mod store;
 
@@ -20,3 +22,16 @@ pub use store::{AuthResponse, Store};
 
 /// The superuser. It has every permission as long as it has the role of the same name.
 pub const ROOT: &str = "root";
+
+/// The longest name of a user or a role. The name is a key of the database file, and bbolt's format allows no longer key.
+pub const NAME_BYTES_MAX: usize = 32_768;
+
+/// Checks that the database file can store a user or a role with this name.
+///
+/// # Errors
+/// [`Error::NameTooLong`].
+pub fn check_name_length(name: &str) -> Result<(), Error> {
+    (name.len() <= NAME_BYTES_MAX)
+        .then_some(())
+        .ok_or(Error::NameTooLong)
+}

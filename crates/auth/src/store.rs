@@ -14,7 +14,7 @@ use sha1::{Digest, Sha1};
 use crate::key_ranges::is_valid_grant;
 use crate::password::{self, SALT_LEN};
 use crate::state::{State, User, View, has_role};
-use crate::{AuthInfo, Error, ROOT};
+use crate::{AuthInfo, Error, ROOT, check_name_length, permission_order};
 
 const ENABLED_KEY: &[u8] = b"authEnabled";
 const REVISION_KEY: &[u8] = b"authRevision";
@@ -187,7 +187,7 @@ impl Store {
     /// Adds a user. `index` is the index of the request's log entry.
     ///
     /// # Errors
-    /// [`Error::UserEmpty`], [`Error::UserAlreadyExist`], [`Error::NoPasswordUser`].
+    /// [`Error::UserEmpty`], [`Error::NameTooLong`], [`Error::UserAlreadyExist`], [`Error::NoPasswordUser`].
     pub fn user_add(
         &mut self,
         request: &pb::AuthUserAddRequest,
@@ -197,6 +197,7 @@ impl Store {
         if request.name.is_empty() {
             return Err(Error::UserEmpty);
         }
+        check_name_length(&request.name)?;
         self.view.change(|state| {
             if state.users.contains_key(&request.name) {
                 return Err(Error::UserAlreadyExist);
@@ -343,11 +344,12 @@ impl Store {
     /// Adds a role.
     ///
     /// # Errors
-    /// [`Error::RoleEmpty`], [`Error::RoleAlreadyExist`].
+    /// [`Error::RoleEmpty`], [`Error::NameTooLong`], [`Error::RoleAlreadyExist`].
     pub fn role_add(&mut self, name: &str, backend: &Backend) -> Result<(), Error> {
         if name.is_empty() {
             return Err(Error::RoleEmpty);
         }
+        check_name_length(name)?;
         self.view.change(|state| {
             if state.roles.contains_key(name) {
                 return Err(Error::RoleAlreadyExist);
@@ -439,12 +441,12 @@ impl Store {
                     same.perm_type = given.perm_type;
                 }
                 _ => {
-                    held.push(Permission {
+                    let added = Permission {
                         perm_type: given.perm_type,
                         key: copied(&given.key),
                         range_end: copied(&given.range_end),
-                    });
-                    held.sort_by(|a, b| a.key.cmp(&b.key));
+                    };
+                    permission_order::insert(held, added, |a, b| a.key < b.key);
                 }
             }
             put_role(state, &request.name, role, backend);

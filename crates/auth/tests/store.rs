@@ -167,6 +167,9 @@ fn enabling_needs_root_and_the_revision_counts_effective_changes() {
     assert_eq!(f.add("root"), Err(Error::UserAlreadyExist));
     assert_eq!(f.add(""), Err(Error::UserEmpty));
     assert_eq!(f.role(""), Err(Error::RoleEmpty));
+    let too_long = "n".repeat(ferrite_auth::NAME_BYTES_MAX + 1);
+    assert_eq!(f.add(&too_long), Err(Error::NameTooLong));
+    assert_eq!(f.role(&too_long), Err(Error::NameTooLong));
     assert_eq!(f.grant("x", "root"), Err(Error::UserNotFound));
     assert_eq!(f.grant("root", "x"), Err(Error::RoleNotFound));
     assert_eq!(f.revoke("root", "x"), Err(Error::RoleNotGranted));

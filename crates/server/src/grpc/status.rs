@@ -174,6 +174,7 @@ pub fn auth(error: AuthError) -> Status {
     let code = match error {
         E::UserEmpty
         | E::RoleEmpty
+        | E::NameTooLong
         | E::AuthFailed
         | E::PermissionNotGiven
         | E::InvalidManagement

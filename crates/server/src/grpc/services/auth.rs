@@ -1,7 +1,7 @@
 //! `etcdserverpb.Auth`. Every request is a Raft proposal, even those that only read.
 
 use ferrite_apply::{AuthAnswer as AuthResponse, Response as Applied};
-use ferrite_auth::Error as AuthError;
+use ferrite_auth::{Error as AuthError, check_name_length};
 use ferrite_proto::etcdserverpb::auth_server::Auth;
 use ferrite_proto::etcdserverpb::{
     AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse,
@@ -62,6 +62,11 @@ impl AuthService {
         caller
             .record()
             .audit(|entry| audited::auth_change(entry, &request));
+        // The apply stage refuses such a name too, but its entry would end the members that run etcd or Ferrite 0.3.0.
+        let user = request.auth_user_add.as_ref().map(|it| &it.name);
+        if let Some(name) = user.or(request.auth_role_add.as_ref().map(|it| &it.name)) {
+            check_name_length(name).map_err(status::auth)?;
+        }
         self.member.refresh_rights().await?;
         match self.member.propose(caller, request).await? {
             Applied::Auth { revision, answer } => Ok((Some(self.member.header(revision)), answer)),

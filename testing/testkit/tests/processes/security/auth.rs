@@ -37,7 +37,7 @@ pub(crate) async fn token(client: &Client, name: &str, password: &str) -> Result
 }
 
 /// A client of one member, logged in as this user.
-async fn login(cluster: &Cluster, member: usize, name: &str, password: &str) -> Client {
+pub(crate) async fn login(cluster: &Cluster, member: usize, name: &str, password: &str) -> Client {
     let given = token(&cluster.client(member), name, password).await;
     let given = given.unwrap_or_else(|status| panic!("{name} at member {member}: {status}"));
     with_token(cluster, member, &given)
@@ -141,7 +141,7 @@ fn range_of(key: &str, end: &str, serializable: bool) -> pb::RangeRequest {
 }
 
 /// The number of keys in a range.
-async fn count(client: &Client, key: &str, end: &str) -> Result<i64, Status> {
+pub(crate) async fn count(client: &Client, key: &str, end: &str) -> Result<i64, Status> {
     let response = client.kv().range(range_of(key, end, false)).await?;
     Ok(response.into_inner().count)
 }

@@ -1,0 +1,105 @@
+//! Unusual roles and ranges must have the same effect on Ferrite and on etcd. Otherwise the members' data would differ.
+
+use ferrite_client::{Client, Code, pb};
+use ferrite_proto::authpb::{Permission, permission::Type};
+use ferrite_testkit::{Cluster, Random, ServerKind, calls};
+
+use super::auth::{CHEAP, add_role, add_user, count, grant_role, login, permit, switch_on};
+use crate::beside_others;
+
+async fn etcd_and_ferrite() -> Cluster {
+    let builder = Cluster::builder().kinds(&[ServerKind::Etcd, ServerKind::Ferrite]);
+    let cluster = builder.extra_args(&[CHEAP]).start().await;
+    cluster.leader().await;
+    cluster
+}
+
+async fn permissions(client: &Client, role: &str) -> Vec<Permission> {
+    let request = pb::AuthRoleGetRequest { role: role.into() };
+    let response = client.auth().role_get(request).await;
+    response.expect("the role").into_inner().perm
+}
+
+/// Grants a random right on one of so many keys, or on a short range that begins there.
+async fn grant_at_random(client: &Client, role: &str, keys: u64, random: &mut Random) {
+    let kind = [Type::Read, Type::Write, Type::Readwrite][random.below(3) as usize];
+    let start = random.below(keys);
+    let end = match random.below(4) {
+        0 => String::new(),
+        length => format!("{:02}", start + length),
+    };
+    let granted = permit(client, role, kind, &format!("{start:02}"), &end).await;
+    granted.expect("a grant");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_large_role_with_repeated_keys_is_equal_on_etcd_and_ferrite() {
+    let _turn = beside_others().await;
+    let mut random = Random::announced("large roles");
+    let cluster = etcd_and_ferrite().await;
+    let [etcd, ferrite] = [0, 1].map(|member| cluster.client(member));
+    for keys in [3, 10, 30] {
+        let role = format!("of {keys} keys");
+        add_role(&etcd, &role).await.expect("a role");
+        for _ in 0..70 {
+            grant_at_random(&etcd, &role, keys, &mut random).await;
+        }
+        let expected = permissions(&etcd, &role).await;
+        assert!(expected.len() > 12, "{expected:?}");
+        assert_eq!(permissions(&ferrite, &role).await, expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn etcd_and_ferrite_permit_the_same_reversed_ranges() {
+    let _turn = beside_others().await;
+    let mut random = Random::announced("reversed ranges");
+    let cluster = etcd_and_ferrite().await;
+    let admin = cluster.client(0);
+    add_user(&admin, "app", "secret").await.expect("a user");
+    for role in ["first", "second"] {
+        add_role(&admin, role).await.expect("a role");
+        grant_role(&admin, "app", role).await.expect("its role");
+        for _ in 0..20 {
+            grant_at_random(&admin, role, 24, &mut random).await;
+        }
+    }
+    switch_on(&admin).await;
+    let etcd = login(&cluster, 0, "app", "secret").await;
+    let ferrite = login(&cluster, 1, "app", "secret").await;
+    let mut permitted = 0;
+    for (start, end) in (0..24).flat_map(|start| (0..=start).map(move |end| (start, end))) {
+        let (start, end) = (format!("{start:02}"), format!("{end:02}"));
+        let answer = async |client| count(client, &start, &end).await.map_err(|it| it.code());
+        let expected = answer(&etcd).await;
+        assert_eq!(answer(&ferrite).await, expected, "from {start} to {end}");
+        permitted += usize::from(expected.is_ok());
+    }
+    assert!(permitted > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_name_that_the_database_cannot_store_ends_no_member() {
+    let _turn = beside_others().await;
+    let cluster = etcd_and_ferrite().await;
+    let ferrite = cluster.client(1);
+    let longest = "n".repeat(ferrite_bolt::MAX_KEY_BYTES);
+    let too_long = format!("{longest}n");
+    for outcome in [
+        add_role(&ferrite, &too_long).await,
+        add_user(&ferrite, &too_long, "secret").await,
+    ] {
+        let refusal = outcome.expect_err("a refusal");
+        assert_eq!(refusal.code(), Code::InvalidArgument);
+        assert!(refusal.message().ends_with("longer than 32768 bytes"));
+    }
+    add_role(&ferrite, &longest).await.expect("the longest");
+    for client in [cluster.client(0), ferrite] {
+        assert_eq!(permissions(&client, &longest).await, []);
+        // A defragmentation commits the database first.
+        calls::defragment(&client).await;
+    }
+}
