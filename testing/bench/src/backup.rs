@@ -122,7 +122,7 @@ async fn load(program: &Program, tool: &Path) -> Result<()> {
     let cluster = Cluster::start(program, 3).await?;
     let clients = clients(&cluster).await?;
     let backup = Backup::start(tool, &cluster).await?;
-    let leader = leader(&cluster).await?;
+    let leader = cluster.leader().await?;
     let meter = Meter::start(&[cluster.pids()[leader], backup.run.id()])?;
     change(&clients, RATE * LOAD_SECONDS, KEYS, Some(RATE)).await?;
     let (_, used) = meter.stop()?;
@@ -233,19 +233,6 @@ async fn revision(clients: &[Client]) -> Result<i64> {
     let response = clients[0].clone().range(request).await;
     let response = response.map_err(Error::call("reading the revision"))?;
     Ok(response.header.unwrap_or_default().revision)
-}
-
-/// The index of the member that leads.
-async fn leader(cluster: &Cluster) -> Result<usize> {
-    for (index, endpoint) in cluster.endpoints().iter().enumerate() {
-        let mut client = Client::connect(endpoint).await?;
-        let status = client.status(pb::StatusRequest {}).await;
-        let status = status.map_err(Error::call("asking for the leader"))?;
-        if status.leader == status.header.unwrap_or_default().member_id {
-            return Ok(index);
-        }
-    }
-    Err(Error::msg("the cluster has no leader"))
 }
 
 /// A running `backup run`, and its folder.

@@ -252,19 +252,23 @@ impl Cluster {
         urls.map(|url| url.replace("http://", "")).collect()
     }
 
-    /// The index of the member that leads.
+    /// The index of the member that leads. On a busy machine, this waits for the end of an election.
     ///
     /// # Errors
-    /// No member says that it leads.
+    /// No member says that it leads within the time that a start may take.
     pub async fn leader(&self) -> Result<usize> {
-        for (index, endpoint) in self.endpoints().iter().enumerate() {
-            let mut client = Client::connect(endpoint).await?;
-            if let Ok(status) = client.status(pb::StatusRequest {}).await
-                && let Some(header) = &status.header
-                && status.leader == header.member_id
-            {
-                return Ok(index);
+        let start = Instant::now();
+        while start.elapsed() < READY_MAX {
+            for (index, endpoint) in self.endpoints().iter().enumerate() {
+                let mut client = Client::connect(endpoint).await?;
+                if let Ok(status) = client.status(pb::StatusRequest {}).await
+                    && let Some(header) = &status.header
+                    && status.leader == header.member_id
+                {
+                    return Ok(index);
+                }
             }
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
         Err(Error::msg(format!("{} has no leader", self.name())))
     }

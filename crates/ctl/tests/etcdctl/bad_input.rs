@@ -1,7 +1,7 @@
 //! Every error is one line on standard error, after any log lines, with etcd's exit code. Nothing is written to
 //! standard output, and nothing panics.
 
-use ferrite_testkit::{CertParams, Pki, ServerKind};
+use ferrite_testkit::{CertParams, Pki, ServerKind, wait_until};
 
 use crate::common::{
     Run, cluster_of, ctl, ctl_at, ferrite_etcdctl, free_port, oracle, run, tls_cluster,
@@ -213,8 +213,12 @@ async fn untrusted_certificates_are_reported() {
         &["top", "--once", "--interval=100ms", "-w", "json"],
     ]
     .concat();
-    let top = ctl(&top);
-    assert!(!top.stdout.contains("\"memoryBytes\":null"), "{top:?}");
+    // `top` waits only half a second for the metrics, which a busy machine can exceed.
+    wait_until("top shows the member's memory", async || {
+        let top = ctl(&top).stdout;
+        top.contains("\"memoryBytes\":") && !top.contains("\"memoryBytes\":null")
+    })
+    .await;
     let scale = [&secure[..], &["check", "datascale"]].concat();
     let scale = ctl(&scale);
     let passed = "PASS: Approximate system memory used : ";
