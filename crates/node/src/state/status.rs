@@ -156,6 +156,11 @@ impl Status {
         }
     }
 
+    /// Notes a snapshot that raft has accepted. It may contain any change of users and roles.
+    pub fn note_snapshot(&self, index: LogIndex) {
+        self.rights_index.store(index.0, Ordering::Release);
+    }
+
     /// No committed entry after this index changes users or roles.
     pub fn rights_index(&self) -> LogIndex {
         let committed = self.committed();

@@ -346,6 +346,9 @@ impl RaftThread {
         }
         for job in &effects.persist {
             self.links.leases.note_appended(&job.entries);
+            if let Some(snapshot) = job.snapshot.as_ref().and_then(|it| it.metadata.as_ref()) {
+                self.links.status.note_snapshot(snapshot.index);
+            }
             self.links.status.note_appended(&job.entries);
         }
         if !effects.persist.is_empty() {

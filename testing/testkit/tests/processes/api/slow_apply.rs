@@ -485,6 +485,39 @@ async fn a_slow_leader_has_the_rights_and_leases_that_a_follower_has_acknowledge
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_leader_has_the_rights_of_the_snapshot_that_it_is_installing() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().members(3).partitionable();
+    let builder = builder.snapshot_count(10).catchup_entries(2);
+    let builder = builder.election_ms(STABLE_ELECTION_MS).extra_args(&[CHEAP]);
+    let cluster = builder.variable("GOFAIL_HTTP", "127.0.0.1:0").start().await;
+    cluster.move_leader(0).await;
+    let target_id = cluster.link(1, 1).await.from_id;
+    let links = links_of(&cluster, 1).await;
+    let address = failpoints::address(cluster.member(1)).await;
+    failpoints::set(&address, "applyBeforeOpenSnapshot", r#"1*sleep("3s")"#);
+    cluster.relays().cut(links);
+    switch_on(&cluster.client(0)).await;
+    let root = token(&cluster.client(0), "root", "rootpw").await;
+    let root = with_token(&cluster, 0, &root.expect("a token"));
+    for _ in 0..100 {
+        put(&root, "key", "value").await;
+    }
+    cluster.heal();
+    cluster.member(1).await_log("applying snapshot").await;
+    let request = pb::MoveLeaderRequest { target_id };
+    (root.maintenance().move_leader(request).await).expect("a transfer");
+    let create = tokio_stream::iter([requests::watch("key", 0)]);
+    let opened = cluster.client(1).watch().watch(create).await;
+    assert!(
+        next(&mut opened.expect("a stream").into_inner())
+            .await
+            .canceled
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_is_cut_off_answers_no_renewal() {
     let _turn = beside_others().await;
     let (cluster, leader, _) = three_members().await;
