@@ -1,5 +1,7 @@
 //! What a member without a usable log decides from the answers of the other members.
 
+use std::collections::BTreeSet;
+
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, ClusterId, Member, member_id};
 use ferrite_proto::MemberId;
@@ -466,27 +468,44 @@ pub enum Removal {
     Final,
 }
 
-/// Returns the newest statement of a member's removal, if a remaining voter has applied that removal too. Until then the removed
-/// member must run, because the voters may need it to learn of the commit.
-pub fn confirmation_of_removal(own: Identity, answers: &Answers) -> Option<&Running> {
-    let has_applied = |it: &&Running| {
-        let is_removed = match it.role() {
-            Some(_) => it.cluster.is_removed(own.member_id),
-            None => it.cluster.member(own.member_id).is_none(),
-        };
-        is_removed && it.cluster.id == own.cluster_id && it.history.continues(own.history)
+/// Whether a running member of the same cluster has applied the removal of this one.
+fn has_removed(other: &Running, own: Identity) -> bool {
+    let is_removed = match other.role() {
+        Some(_) => other.cluster.is_removed(own.member_id),
+        None => other.cluster.member(own.member_id).is_none(),
     };
-    let informed = sources(answers).map(|(_, it)| it).filter(has_applied);
-    let newest = informed.max_by_key(|it| it.role().map(|role| role.applied))?;
-    (newest.cluster.voters())
-        .filter_map(|voter| running_at(answers, &real_urls(voter)))
-        .any(|it| has_applied(&it))
-        .then_some(newest)
+    is_removed && other.cluster.id == own.cluster_id && other.history.continues(own.history)
+}
+
+/// Returns the newest statement of a member's removal.
+fn statement_of_removal(own: Identity, answers: &Answers) -> Option<&Running> {
+    let informed = (sources(answers).map(|(_, it)| it)).filter(|it| has_removed(it, own));
+    informed.max_by_key(|it| it.role().map(|role| role.applied))
+}
+
+/// Whether every quorum of the remaining voters has one that knows of a member's removal. Until then the removed member must run,
+/// because the voters may need it to learn of the commit. `cluster` is its membership, and `refusing` have refused its connections.
+pub(crate) fn is_removal_confirmed(
+    own: Identity,
+    cluster: &Cluster,
+    answers: &Answers,
+    refusing: &BTreeSet<MemberId>,
+) -> bool {
+    let newest = statement_of_removal(own, answers).map(|it| &it.cluster);
+    let remaining = || cluster.voters().filter(|it| it.id != own.member_id);
+    // A voter may have moved or left since this member has last heard of the cluster.
+    let unaware = remaining()
+        .filter_map(|voter| newest.unwrap_or(cluster).member(voter.id))
+        .filter(|voter| !refusing.contains(&voter.id))
+        .filter(|voter| {
+            !running_at(answers, &real_urls(voter)).is_some_and(|it| has_removed(it, own))
+        });
+    (newest.is_some() || !refusing.is_empty()) && unaware.count() <= remaining().count() / 2
 }
 
 /// Decides for a member that has learned of its removal. Returns `None` if the answers cannot tell.
 pub fn after_removal(own: Identity, own_urls: &[String], answers: &Answers) -> Option<Removal> {
-    let newest = confirmation_of_removal(own, answers)?;
+    let newest = statement_of_removal(own, answers)?;
     let mut entries = Entries::at(&newest.cluster, own_urls).iter();
     // etcd does not know a successor that a removal has named. A voter of Ferrite that is silent or behind may.
     let is_etcd = |voter: &Member| {

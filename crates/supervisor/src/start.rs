@@ -570,7 +570,10 @@ pub fn after_removal(
         return Ok(Some(Removal::Replaced));
     }
     let flags = flags_of(config).ok().filter(|it| it.auto_rejoin);
-    if flags.is_none() && supervisor.read(|it| it.is_refused_by_voter(cluster)) {
+    let is_confirmed = |answers: &Answers| {
+        supervisor.read(|it| it.is_removal_confirmed(own.identity(), cluster, answers))
+    };
+    if flags.is_none() && is_confirmed(&Answers::new()) {
         return Ok(Some(Removal::Final));
     }
     let own_urls = flags
@@ -581,8 +584,9 @@ pub fn after_removal(
     urls.retain(|url| !own_urls.contains(url));
     let answers = survey(members, own_urls, &urls);
     let removal = match flags {
+        _ if !is_confirmed(&answers) => None,
         Some(_) => start::after_removal(own.identity(), own_urls, &answers),
-        None => start::confirmation_of_removal(own.identity(), &answers).map(|_| Removal::Final),
+        None => Some(Removal::Final),
     };
     if removal == Some(Removal::Replaced) {
         lost_log::mark_replaced(&Marker::of_running(disk, &config.directory(), own))?;

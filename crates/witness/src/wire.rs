@@ -30,9 +30,9 @@ pub fn is_from_witness(message: &Message) -> Option<bool> {
     (!may_be_forwarded).then_some(message.commit == FROM_WITNESS)
 }
 
-/// Returns the message with which a witness or a removed member names a committed entry, unless all members begin with that entry.
+/// Returns the message with which a witness names a committed entry, unless all members begin with that entry.
 /// etcd and Ferrite 0.3.0 take it for a pre-vote of a past term, and refuse it with their own term.
-pub fn commit_notice(
+pub(crate) fn commit_notice(
     from: MemberId,
     to: MemberId,
     (log_term, index): (Term, LogIndex),
@@ -44,6 +44,7 @@ pub fn commit_notice(
         term: BOOTSTRAP_TERM,
         log_term,
         index,
+        commit: FROM_WITNESS,
         context: COMMIT_NOTICE.into(),
         ..Message::default()
     })

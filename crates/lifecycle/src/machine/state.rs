@@ -10,7 +10,7 @@ use ferrite_proto::{LogIndex, MemberId, Term};
 
 use super::contacts::Contacts;
 use super::event::{Call, Outsider, Settings, View};
-use crate::answer::{Joiner, Plan, Program, Running, Starting};
+use crate::answer::{Answers, Joiner, Plan, Program, Running, Starting};
 use crate::directory::Identity;
 use crate::gate::Gate;
 use crate::generation::Generation;
@@ -239,9 +239,14 @@ impl Machine {
         !self.joins()
     }
 
-    /// Whether a member that is no learner in `cluster` has refused this one as removed.
-    pub fn is_refused_by_voter(&self, cluster: &Cluster) -> bool {
-        (self.run.refusing.iter()).any(|id| cluster.member(*id).is_none_or(|it| !it.is_learner))
+    /// Whether so many voters of `cluster` have refused this member, or state its removal in `answers`, that the rest is no quorum.
+    pub fn is_removal_confirmed(
+        &self,
+        own: Identity,
+        cluster: &Cluster,
+        answers: &Answers,
+    ) -> bool {
+        crate::start::is_removal_confirmed(own, cluster, answers, &self.run.refusing)
     }
 
     /// An operator, or the member that an operator has asked, gives these orders. They hold once the record is stored.

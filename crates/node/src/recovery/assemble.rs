@@ -199,7 +199,7 @@ fn raft_config(
         requester_confirms_reads: true,
         counts_late_votes: true,
         disable_conf_change_validation: false,
-        // A removed leader keeps leading until it stops, so that its heartbeats tell the other members that the removal is committed.
+        // A removed leader leads for one more election timeout, so that its heartbeats tell the other members that the removal is committed.
         step_down_on_removal: false,
         seed: id.0 ^ seed.rotate_left(32),
     }

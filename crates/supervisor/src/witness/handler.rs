@@ -11,7 +11,7 @@ use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::Message;
 use ferrite_witness::wire::{drop_values, is_emptied};
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use super::disk_watch::{DiskState, DiskWatch, STALLED_DISK};
 use crate::Supervisor;
@@ -20,7 +20,6 @@ use crate::Supervisor;
 pub(super) enum Input {
     Message(Box<Message>),
     Stopped(MemberId),
-    Removed,
     /// The process is to end. Its sender waits for room in the queue.
     Stop,
     LogIsLost(String),
@@ -34,6 +33,8 @@ pub(super) struct Shared {
     pub(super) cluster: Mutex<Arc<Cluster>>,
     pub(super) disk_watch: Mutex<DiskWatch>,
     pub(super) inputs: mpsc::Sender<Input>,
+    /// Notified when the witness learns of its removal.
+    pub(super) removal: Notify,
 }
 
 impl Shared {
@@ -111,7 +112,7 @@ impl Handler for Shared {
 
     fn removed_by_cluster(&self, by: MemberId) {
         if self.supervisor.believes_removal(by) {
-            let _full = self.inputs.try_send(Input::Removed);
+            self.removal.notify_one();
         }
     }
 

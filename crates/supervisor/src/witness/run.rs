@@ -26,7 +26,7 @@ use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::Message;
 use ferrite_witness::Write;
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -41,8 +41,6 @@ const INPUTS_MAX: usize = 1024;
 /// Why a witness has ended.
 #[derive(Debug)]
 pub enum End {
-    /// Its ID was removed.
-    Removed,
     /// [`WitnessNode::stop`] was called.
     Stopped,
     /// It cannot go on.
@@ -91,6 +89,7 @@ impl WitnessNode {
             history: HistoryFilter::new(history, getrandom::u64().unwrap_or_default()),
             cluster: Mutex::new(Arc::clone(&cluster)),
             inputs,
+            removal: Notify::new(),
         });
         let transport = start_transport(
             &shared.config,
@@ -130,9 +129,14 @@ impl WitnessNode {
         self.shared.history.own()
     }
 
-    /// Ends this witness as a removed one.
+    /// Tells this witness that its ID is removed.
     pub(crate) fn report_removal(&self) {
-        let _full = self.shared.inputs.try_send(Input::Removed);
+        self.shared.removal.notify_one();
+    }
+
+    /// Waits until the witness learns of its removal. It goes on voting, because the voters may not know of that commit.
+    pub async fn removed(&self) {
+        self.shared.removal.notified().await;
     }
 
     /// The configuration from the start.
@@ -223,8 +227,7 @@ impl WitnessNode {
                     Some(Input::Message(message)) => self.receive(*message)?,
                     Some(Input::Stopped(id)) => self.stage.lock().core.note_stopped(id),
                     Some(Input::LogIsLost(reason)) => return Err(self.mark_lost(reason)),
-                    Some(Input::Removed) | None => return Ok(End::Removed),
-                    Some(Input::Stop) => break,
+                    Some(Input::Stop) | None => break,
                 },
                 _ = ticks.tick() => {
                     self.prepare_publication()?;

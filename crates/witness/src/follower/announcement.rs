@@ -47,11 +47,7 @@ impl Announcement {
             return Vec::new();
         }
         let notice = |to: &MemberId| wire::commit_notice(record.id, *to, record.committed());
-        let marked = |notice| Message {
-            commit: wire::FROM_WITNESS,
-            ..notice
-        };
-        connected.iter().filter_map(notice).map(marked).collect()
+        connected.iter().filter_map(notice).collect()
     }
 
     /// Answers a member that has refused a notice, as etcd does. A reminder ends that member's campaign, and makes it forget its

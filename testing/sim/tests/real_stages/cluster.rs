@@ -181,7 +181,7 @@ impl Cluster {
         summary.removed.contains(&self.id(other))
     }
 
-    /// Whether a member knows of its own removal. Its process ends soon.
+    /// Whether a member knows of its own removal. Its process ends when the voters have confirmed that.
     pub fn is_leaving(&self, state: &State, at: usize) -> bool {
         state.members[at].is_refused || self.knows_as_removed(state, at, at)
     }

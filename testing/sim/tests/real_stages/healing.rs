@@ -18,7 +18,7 @@ impl Cluster {
                     self.try_event(&mut state, Event::Tick, at)?;
                 }
             }
-            // A removed member ends only when a voter knows of the removal, so a leader has sent these heartbeats.
+            // A removed member ends only when voters know of the removal, so a leader has sent these heartbeats.
             for at in 0..self.size() {
                 state.members[at].is_stopped |= self.is_leaving(&state, at);
             }

@@ -20,6 +20,22 @@ pub(super) fn is_change(entry: &Entry) -> bool {
     entry.entry_type != EntryType::EntryNormal as i32
 }
 
+/// Whether a message asks for a vote or a pre-vote.
+pub(super) fn is_vote_request(message: &Message) -> bool {
+    matches!(
+        message.msg_type(),
+        MessageType::MsgPreVote | MessageType::MsgVote
+    )
+}
+
+fn is_of_election(message: &Message) -> bool {
+    is_vote_request(message)
+        || matches!(
+            message.msg_type(),
+            MessageType::MsgPreVoteResp | MessageType::MsgVoteResp
+        )
+}
+
 /// The membership changes in the log.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LoggedChanges {
@@ -27,6 +43,8 @@ pub(super) struct LoggedChanges {
     unstored: BTreeMap<LogIndex, Option<MemberId>>,
     /// The index of the last one, even if another entry has replaced it.
     pub(super) last: LogIndex,
+    /// For how many ticks this member has led since it has applied its own removal.
+    removed_leader_ticks: usize,
 }
 
 impl LoggedChanges {
@@ -65,21 +83,47 @@ impl<R> RaftStage<R> {
         self.ignored = removed;
     }
 
-    /// The notice for a candidate that still counts this removed member. A leader that has removed itself may be the only one that
-    /// knows of that commit. It cannot lead again, and it refuses its vote if its log is longer.
-    pub(super) fn notice_of_own_removal(&self, request: &Message) -> Option<Message> {
-        if !matches!(
-            request.msg_type(),
-            MessageType::MsgPreVote | MessageType::MsgVote
-        ) {
-            return None;
+    /// Sees each message that the core emits, and names this member's last membership change in those of an election. The member with
+    /// the longest log may have missed that commit, and would then wait for the votes of the old membership.
+    pub(super) fn state_last_change(&self, message: &mut Message) {
+        if is_of_election(message) && message.to != self.params.id {
+            // All entries before the start of the log are committed too.
+            let index = self.raw.config_index().max(self.log_start());
+            match self.raw.entry_term(index) {
+                // The `log_term` of a request is that of the candidate's last entry.
+                Ok(_) if is_vote_request(message) => message.commit = index,
+                Ok(term) => (message.log_term, message.commit) = (term, index),
+                Err(_) => {}
+            }
         }
-        let (id, members) = (self.params.id, self.raw.config().conf_state());
-        if members.voters.contains(&id) || members.learners.contains(&id) {
-            return None;
+        (message.responses.iter_mut()).for_each(|it| self.state_last_change(it));
+    }
+
+    /// Commits the change that a message of an election names, if this log has the same entry.
+    pub(super) fn learn_last_change(&mut self, message: &Message) {
+        if !is_of_election(message) || message.commit > self.raw.last_index() {
+            return;
         }
-        let index = self.raw.basic_status().hard_state.commit;
-        wire::commit_notice(id, request.from, (self.raw.entry_term(index).ok()?, index))
+        let term = match is_vote_request(message) {
+            false => Ok(message.log_term),
+            // A log that has the candidate's last entry also has all its earlier ones.
+            true if self.raw.entry_term(message.index) == Ok(message.log_term) => {
+                self.raw.entry_term(message.commit)
+            }
+            true => return,
+        };
+        if let Ok(term) = term {
+            self.raw.learn_commit(term, message.commit);
+        }
+    }
+
+    /// Counts a tick. Returns whether this member has led for an election timeout after its own removal. Its heartbeats have told the
+    /// others of that commit by then, and further ones would only keep them from electing a leader that accepts writes.
+    pub(super) fn tick_removed_leader(&mut self) -> bool {
+        let is_removed = self.raw.is_leader() && !self.raw.config().voters.contains(self.params.id);
+        let ticks = &mut self.changes.removed_leader_ticks;
+        *ticks = if is_removed { *ticks + 1 } else { 0 };
+        *ticks >= self.params.election_ticks
     }
 
     /// Tells the core the last index that may take effect.

@@ -472,12 +472,8 @@ impl<R> RaftStage<R> {
     }
 
     fn ignores(&self, message: &Message) -> bool {
-        let asks_for_vote = || {
-            matches!(
-                message.msg_type(),
-                MessageType::MsgPreVote | MessageType::MsgVote
-            ) && !wire::is_commit_notice(message)
-        };
+        let asks_for_vote =
+            || changes::is_vote_request(message) && !wire::is_commit_notice(message);
         self.ignored.contains(&message.from)
             || (self.gate.restraint() == Restraint::NoVote && asks_for_vote())
     }
@@ -496,7 +492,6 @@ impl<R> RaftStage<R> {
                 self.raw.learn_commit(message.log_term, message.index)
             }
             Input::Peer(message) => {
-                effects.send.extend(self.notice_of_own_removal(&message));
                 self.note_database(&message);
                 if self.note_witness(&message)
                     && self.note_report(&message, effects)
@@ -595,6 +590,7 @@ impl<R> RaftStage<R> {
     fn step_message(&mut self, message: Message, effects: &mut Effects<R>) {
         let kind = message.msg_type();
         let from = message.from;
+        self.learn_last_change(&message);
         if let Err(error) = self.raw.step(message)
             && !matches!(error, RaftError::ProposalDropped)
             && !error.is_log_fault()
@@ -713,6 +709,7 @@ impl<R> RaftStage<R> {
                 continue;
             }
             self.state_database(&mut message);
+            self.state_last_change(&mut message);
             self.limit_receipt(&mut message);
             self.early_votes.mark(&mut message);
             self.state_priority(&mut message);
@@ -925,6 +922,40 @@ mod tests {
                     && message.to == MemberId(2)),
             "{sent:?}"
         );
+    }
+
+    #[test]
+    fn a_follower_whose_snapshot_waits_for_a_hanging_log_falls_silent() {
+        let (mut stage, leader, term) = (member(MemberId(1)), MemberId(2), Term(2));
+        let metadata = SnapshotMetadata {
+            conf_state: Some(stage.core().config().conf_state()),
+            index: LogIndex(50),
+            term,
+        };
+        let message = |kind: MessageType| Message {
+            msg_type: kind as i32,
+            from: leader,
+            to: MemberId(1),
+            term,
+            ..Message::default()
+        };
+        let mut hanging = stage.step([Input::Peer(Message {
+            snapshot: Some(Snapshot {
+                metadata: Some(metadata),
+                ..Snapshot::default()
+            }),
+            ..message(MessageType::MsgSnap)
+        })]);
+        let answers = |stage: &mut RaftStage<u8>| {
+            let mut heartbeat = message(MessageType::MsgHeartbeat);
+            ferrite_witness::Report::request(&mut heartbeat);
+            let sent = stage.step([Input::Tick, Input::Peer(heartbeat)]).send;
+            (sent.iter()).any(|it| it.msg_type() == MessageType::MsgHeartbeatResp)
+        };
+        let answered = Vec::from_iter((0..80).map(|_| answers(&mut stage)));
+        assert!(answered[..60].iter().all(|it| *it) && !answered[79]);
+        stage.step(persist(&mut hanging));
+        assert!(answers(&mut stage));
     }
 
     fn from_leader(from: MemberId, term: Term) -> Input<u8> {

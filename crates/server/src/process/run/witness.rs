@@ -43,23 +43,22 @@ pub(super) async fn run(
     });
     let _peers = serve_peers(&witness.transport, &fallback, ports.peer)?;
     sd_notify::ready();
-    tokio::pin!(running, signal);
-    let end = tokio::select! {
-        end = &mut running => end,
-        number = &mut signal => {
-            if let ((), End::Failed(error)) = tokio::join!(witness.stop(), running) {
-                return Err(error.into());
-            }
-            return Ok(Outcome::Signal(number));
+    let removed = async {
+        witness.removed().await;
+        program.restart_if_replaced(process).await;
+    };
+    tokio::pin!(running);
+    let outcome = tokio::select! {
+        End::Failed(error) = &mut running => {
+            program.restart_if_lost(witness.config(), &error.to_string());
+            return Err(error.into());
         }
+        number = signal => Outcome::Signal(number),
+        () = removed => Outcome::Removed,
         never = Probes::of_witness(&witness, settings).answer(ports.metrics.iter().chain(&ports.client)) => match never {},
     };
-    if let End::Failed(error) = end {
-        program.restart_if_lost(witness.config(), &error.to_string());
-        return Err(error.into());
-    }
-    tokio::select! {
-        () = program.restart_if_replaced(process) => Ok(Outcome::Removed),
-        number = signal => Ok(Outcome::Signal(number)),
+    match tokio::join!(witness.stop(), running) {
+        ((), End::Failed(error)) => Err(error.into()),
+        ((), End::Stopped) => Ok(outcome),
     }
 }

@@ -9,4 +9,6 @@ mod by_join_with_open_moves;
 mod discovery_service;
 mod dns_bootstrap;
 mod joining;
+mod missed_commits;
 mod reconfiguration;
+mod stopped_logs;

@@ -41,7 +41,7 @@ async fn id_of(cluster: &Cluster, through: usize, index: usize) -> Option<u64> {
 }
 
 /// Starts a cluster with the first members only.
-async fn found(cluster: &Cluster, count: usize) -> Vec<usize> {
+pub(super) async fn found(cluster: &Cluster, count: usize) -> Vec<usize> {
     let live: Vec<usize> = (0..count).collect();
     for index in &live {
         let founders = cluster.initial_cluster(&live);
@@ -54,7 +54,7 @@ async fn found(cluster: &Cluster, count: usize) -> Vec<usize> {
 }
 
 /// Adds a member through a running one, as soon as the cluster allows it; returns its ID.
-async fn add(cluster: &Cluster, live: &[usize], index: usize, is_learner: bool) -> u64 {
+pub(super) async fn add(cluster: &Cluster, live: &[usize], index: usize, is_learner: bool) -> u64 {
     let client = hasty(cluster, live[0]);
     let request = pb::MemberAddRequest {
         peer_urls: Vec::from([cluster.member(index).peer_url().to_owned()]),
