@@ -1,5 +1,7 @@
 //! Sets of keys: the union of the key ranges in several permissions.
 
+use crate::reversed_range::SearchTree;
+
 /// The range end (a single zero byte) that means "no end".
 const OPEN: &[u8] = &[0];
 
@@ -27,7 +29,7 @@ impl End {
         }
     }
 
-    fn reaches(&self, range_end: &[u8]) -> bool {
+    pub(crate) fn reaches(&self, range_end: &[u8]) -> bool {
         match self {
             End::Before(end) => !is_open(range_end) && **end >= *range_end,
             End::Open => true,
@@ -40,25 +42,23 @@ pub(crate) fn is_open(range_end: &[u8]) -> bool {
     range_end == OPEN
 }
 
-/// Whether the end of a range is before its start.
-pub(crate) fn is_reversed(key: &[u8], range_end: &[u8]) -> bool {
-    !range_end.is_empty() && !is_open(range_end) && range_end < key
+/// The keys that a user may read, or those that it may write.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct KeyRanges {
+    /// Disjoint, non-adjacent ranges in key order.
+    merged: Vec<(Box<[u8]>, End)>,
+    /// Decides about ranges whose end is before their start.
+    tree: SearchTree,
 }
 
-/// Disjoint, non-adjacent ranges in key order.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct KeyRanges(Vec<(Box<[u8]>, End)>);
-
 impl KeyRanges {
-    /// Builds the union of permissions.
+    /// Builds the union of permissions, which are in the order of the user's roles.
     pub(crate) fn of<'a>(grants: impl IntoIterator<Item = (&'a [u8], &'a [u8])>) -> Self {
-        let mut ranges: Vec<(Box<[u8]>, End)> = grants
-            .into_iter()
-            .filter_map(|(key, range_end)| {
-                let end = End::of(key, range_end);
-                // Records of old versions may contain ranges whose end is before their start. They permit nothing.
-                end.is_after(key).then(|| (key.into(), end))
-            })
+        let grants = Vec::from_iter(grants);
+        // Early releases of etcd 3.5 have stored permissions with an empty key, or with an end before their start. They permit nothing.
+        let mut ranges: Vec<(Box<[u8]>, End)> = (grants.iter())
+            .filter(|(key, range_end)| is_valid_grant(key, range_end))
+            .map(|(key, range_end)| ((*key).into(), End::of(key, range_end)))
             .collect();
         ranges.sort();
         let mut merged: Vec<(Box<[u8]>, End)> = Vec::with_capacity(ranges.len());
@@ -72,23 +72,23 @@ impl KeyRanges {
                 _ => merged.push((begin, end)),
             }
         }
-        KeyRanges(merged)
+        let tree = SearchTree::of(&grants);
+        KeyRanges { merged, tree }
     }
 
     /// Returns the end of the range that contains a key.
     fn holding(&self, key: &[u8]) -> Option<&End> {
-        let after = self.0.partition_point(|(begin, _)| **begin <= *key);
-        let (_, end) = self.0.get(after.checked_sub(1)?)?;
+        let after = self.merged.partition_point(|(begin, _)| **begin <= *key);
+        let (_, end) = self.merged.get(after.checked_sub(1)?)?;
         end.is_after(key).then_some(end)
     }
 
     /// Whether the set contains `key` or, if `range_end` is not empty, the whole range.
-    ///
-    /// Of a range without keys, only the start is checked.
     pub(crate) fn cover(&self, key: &[u8], range_end: &[u8]) -> bool {
         match self.holding(key) {
             None => false,
             Some(_) if range_end.is_empty() => true,
+            Some(_) if range_end < key && !is_open(range_end) => self.tree.permits(key, range_end),
             Some(end) => end.reaches(range_end),
         }
     }
@@ -152,7 +152,12 @@ mod tests {
         );
         check(&[("\0", "\0")], &[("\0", "\0"), ("a", ""), ("a", "b")], &[]);
         check(&[], &[], &[("a", ""), ("a", "b")]);
-        // The range contains no keys, so only its start is checked.
+        check(
+            &[("", "\0"), ("", "z")],
+            &[],
+            &[("a", ""), ("a", "b"), ("b", "a")],
+        );
+        // Of a range without keys, the start must be permitted.
         check(
             &[("c", "e")],
             &[("d", "a"), ("d", "d")],

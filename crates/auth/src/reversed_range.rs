@@ -6,45 +6,70 @@
 
 use crate::key_ranges::End;
 
-type Tree<'a> = Option<Box<Node<'a>>>;
+/// The permissions of a user, as etcd arranges them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct SearchTree(Tree);
 
-struct Node<'a> {
-    range: (&'a [u8], End),
+type Tree = Option<Box<Node>>;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Node {
+    /// The start and the end of a permission.
+    range: (End, End),
+    /// The highest end in this subtree.
+    reach: End,
     is_red: bool,
     /// The lower ranges, and the equal or higher ones.
-    children: [Tree<'a>; 2],
+    children: [Tree; 2],
 }
 
-/// Whether the grants permit the range from `key` to the lower `range_end`. The grants are in the order of the user's roles.
-pub(crate) fn is_permitted<'a>(
-    grants: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
-    key: &[u8],
-    range_end: &[u8],
-) -> bool {
-    let mut tree = None;
-    for (start, end) in grants {
-        insert(&mut tree, (start, End::of(start, end))).is_red = false;
+impl SearchTree {
+    /// Builds the tree of these keys and range ends, which are in the order of the user's roles.
+    pub(crate) fn of(grants: &[(&[u8], &[u8])]) -> SearchTree {
+        let mut tree = None;
+        for (key, range_end) in grants {
+            let start = match key {
+                [] => End::Open,
+                _ => End::Before((*key).into()),
+            };
+            insert(&mut tree, (start, End::of(key, range_end))).is_red = false;
+        }
+        set_reach(&mut tree);
+        SearchTree(tree)
     }
-    finds(&tree, key, range_end)
+
+    /// Whether the range from `key` to the lower `range_end` is permitted.
+    pub(crate) fn permits(&self, key: &[u8], range_end: &[u8]) -> bool {
+        finds(&self.0, key, range_end)
+    }
 }
 
-fn finds(tree: &Tree<'_>, key: &[u8], range_end: &[u8]) -> bool {
-    let Some(node) = tree else {
+fn finds(tree: &Tree, key: &[u8], range_end: &[u8]) -> bool {
+    let Some(node) = tree.as_ref().filter(|it| it.reach.is_after(key)) else {
         return false;
     };
     let (start, end) = &node.range;
-    if key < *start {
+    if start.is_after(key) {
         return finds(&node.children[0], key, range_end);
     }
     end.is_after(key)
-        || (*start < range_end && node.children.iter().any(|it| finds(it, key, range_end)))
+        || (!start.reaches(range_end) && node.children.iter().any(|it| finds(it, key, range_end)))
+}
+
+/// Returns the highest end in a finished tree, and records it for each subtree.
+fn set_reach(tree: &mut Tree) -> Option<End> {
+    let node = tree.as_mut()?;
+    let below = node.children.iter_mut().filter_map(set_reach);
+    node.reach = below.fold(node.range.1.clone(), End::max);
+    Some(node.reach.clone())
 }
 
 /// Adds a range as a red leaf, and mends two red nodes in a row on the way back. Returns the root.
-fn insert<'t, 'a>(tree: &'t mut Tree<'a>, range: (&'a [u8], End)) -> &'t mut Node<'a> {
+fn insert(tree: &mut Tree, range: (End, End)) -> &mut Node {
     let Some(node) = tree else {
         return tree.insert(Box::new(Node {
             range,
+            reach: End::Open,
             is_red: true,
             children: [None, None],
         }));
@@ -69,11 +94,11 @@ fn insert<'t, 'a>(tree: &'t mut Tree<'a>, range: (&'a [u8], End)) -> &'t mut Nod
     node
 }
 
-fn is_red(tree: &Tree<'_>) -> bool {
+fn is_red(tree: &Tree) -> bool {
     tree.as_ref().is_some_and(|node| node.is_red)
 }
 
-impl Node<'_> {
+impl Node {
     /// Rotates the subtree, so that the child on this side becomes its root.
     fn lift(&mut self, side: usize) {
         if let Some(mut other) = self.children[side].take() {

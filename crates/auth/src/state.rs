@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use ferrite_proto::authpb::{self, permission::Type};
 use parking_lot::RwLock;
 
-use crate::key_ranges::{KeyRanges, is_reversed};
-use crate::{Error, ROOT, reversed_range};
+use crate::key_ranges::KeyRanges;
+use crate::{Error, ROOT};
 
 /// The authenticated user of a request, and the auth revision at which it was authenticated.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -31,7 +31,23 @@ pub(crate) struct User {
 
 impl User {
     pub(crate) fn new(record: authpb::User, roles: &BTreeMap<String, authpb::Role>) -> Self {
-        let spans = |kind| KeyRanges::of(grants(&record, roles, kind));
+        let granted: Vec<&authpb::Permission> = record
+            .roles
+            .iter()
+            .filter_map(|name| roles.get(name))
+            .flat_map(|role| &role.key_permission)
+            .collect();
+        let spans = |kind: Type| {
+            KeyRanges::of(
+                granted
+                    .iter()
+                    .filter(|permission| {
+                        permission.perm_type == kind as i32
+                            || permission.perm_type == Type::Readwrite as i32
+                    })
+                    .map(|permission| (&*permission.key, &*permission.range_end)),
+            )
+        };
         User {
             root: has_role(&record.roles, ROOT),
             read: spans(Type::Read),
@@ -39,18 +55,6 @@ impl User {
             record,
         }
     }
-}
-
-/// The key and the range end of each permission that gives a user this kind of access, in the stored order.
-fn grants<'a>(
-    user: &'a authpb::User,
-    roles: &'a BTreeMap<String, authpb::Role>,
-    kind: Type,
-) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-    (user.roles.iter().filter_map(|name| roles.get(name)))
-        .flat_map(|role| &role.key_permission)
-        .filter(move |it| it.perm_type == kind as i32 || it.perm_type == Type::Readwrite as i32)
-        .map(|it| (&*it.key, &*it.range_end))
 }
 
 /// Uses a binary search: the roles are sorted.
@@ -130,8 +134,8 @@ impl State {
     fn permits(
         &self,
         auth_info: &AuthInfo,
-        (key, range_end): (&[u8], &[u8]),
-        kind: Type,
+        range: (&[u8], &[u8]),
+        spans: impl Fn(&User) -> &KeyRanges,
     ) -> Result<(), Error> {
         if !self.enabled {
             return Ok(());
@@ -142,16 +146,8 @@ impl State {
         if auth_info.revision < self.revision {
             return Err(Error::OldRevision);
         }
-        let covers = |user: &User| match kind {
-            _ if is_reversed(key, range_end) => {
-                let grants = grants(&user.record, &self.roles, kind);
-                reversed_range::is_permitted(grants, key, range_end)
-            }
-            Type::Read => user.read.cover(key, range_end),
-            _ => user.write.cover(key, range_end),
-        };
         match self.users.get(&auth_info.username) {
-            Some(user) if user.root || covers(user) => Ok(()),
+            Some(user) if user.root || spans(user).cover(range.0, range.1) => Ok(()),
             _ => Err(Error::PermissionDenied),
         }
     }
@@ -161,7 +157,7 @@ impl State {
     /// # Errors
     /// [`Error::UserEmpty`], [`Error::OldRevision`], [`Error::PermissionDenied`].
     pub fn is_put_permitted(&self, auth_info: &AuthInfo, key: &[u8]) -> Result<(), Error> {
-        self.permits(auth_info, (key, &[]), Type::Write)
+        self.permits(auth_info, (key, &[]), |user| &user.write)
     }
 
     /// Checks whether the user may read this key or range.
@@ -174,7 +170,7 @@ impl State {
         key: &[u8],
         range_end: &[u8],
     ) -> Result<(), Error> {
-        self.permits(auth_info, (key, range_end), Type::Read)
+        self.permits(auth_info, (key, range_end), |user| &user.read)
     }
 
     /// Checks whether the user may delete this key or range.
@@ -187,7 +183,7 @@ impl State {
         key: &[u8],
         range_end: &[u8],
     ) -> Result<(), Error> {
-        self.permits(auth_info, (key, range_end), Type::Write)
+        self.permits(auth_info, (key, range_end), |user| &user.write)
     }
 
     /// Checks whether the user is an administrator. The auth revision is not checked.
