@@ -346,9 +346,8 @@ impl Applier {
         if entry.data.is_empty() {
             return Ok(applied_without_request(vec![Effect::FirstCommitInTerm]));
         }
-        // The struct takes more than a kilobyte, so it is decoded in place and passed by reference.
         let mut request = InternalRaftRequest::default();
-        let decoded = request.merge(entry.data.clone());
+        let decoded = crate::decode_request(&mut request, &entry.data);
         if decoded.is_err() || !has_content(&request) {
             return self.apply_v2(entry, decoded.err());
         }

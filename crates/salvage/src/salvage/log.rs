@@ -15,7 +15,6 @@ use ferrite_proto::{LogIndex, MemberId, Term, walpb};
 use ferrite_wal::Wal;
 use ferrite_wal::fs::{Fs, OpenMode, RealFs};
 use ferrite_wal::names::{parse_wal_name, snap_name};
-use prost::Message;
 
 use super::error::SalvageError;
 
@@ -187,10 +186,10 @@ pub struct Parts {
 impl Parts {
     pub fn of(entry: &Entry) -> Self {
         let is_request = entry.entry_type == EntryType::EntryNormal as i32;
-        let Some(Ok(request)) = is_request.then(|| InternalRaftRequest::decode(entry.data.clone()))
-        else {
+        let mut request = InternalRaftRequest::default();
+        if !is_request || ferrite_apply::decode_request(&mut request, &entry.data).is_err() {
             return Parts::default();
-        };
+        }
         let mut parts = Parts {
             puts: Vec::from_iter(request.put),
             deletes: Vec::from_iter(request.delete_range),

@@ -272,6 +272,8 @@ impl KvService {
                 (loggable::txn(&request), found.unwrap_or_default())
             });
             found?
+        } else if ferrite_apply::is_too_deep_to_propose(&request) {
+            return Err(status::request(&kv::RequestError::TooManyOps));
         } else {
             let request = InternalRaftRequest {
                 txn: Some(request),

@@ -4,5 +4,5 @@ pub mod auth;
 mod certificate_validation;
 mod invalid_peer_messages;
 mod mixed_expiry;
-mod roles_beside_etcd;
+mod requests_beside_etcd;
 mod tls;

@@ -1,8 +1,9 @@
-//! Unusual roles and ranges must have the same effect on Ferrite and on etcd. Otherwise the members' data would differ.
+//! Unusual requests must have the same effect on Ferrite and on etcd. Otherwise a member would end, or the members' data would differ.
 
 use ferrite_client::{Client, Code, pb};
 use ferrite_proto::authpb::{Permission, permission::Type};
-use ferrite_testkit::{Cluster, Random, ServerKind, calls};
+use ferrite_testkit::{Cluster, Random, ServerKind, calls, requests};
+use pb::request_op::Request as Op;
 
 use super::auth::{CHEAP, add_role, add_user, count, grant_role, login, permit, switch_on};
 use crate::beside_others;
@@ -102,4 +103,29 @@ async fn a_name_that_the_database_cannot_store_ends_no_member() {
         // A defragmentation commits the database first.
         calls::defragment(&client).await;
     }
+}
+
+/// A put of `key` inside so many transactions.
+fn nested_put(key: &str, levels: usize) -> pb::TxnRequest {
+    let innermost = requests::txn_of_ops(vec![requests::put_op(key, "value")]);
+    (1..levels).fold(innermost, |inner, _| requests::txn([Op::RequestTxn(inner)]))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_deeply_nested_transaction_ends_no_member() {
+    let _turn = beside_others().await;
+    let cluster = etcd_and_ferrite().await;
+    let [etcd, ferrite] = [0, 1].map(|member| cluster.client(member));
+    calls::txn(&ferrite, nested_put("49", 49)).await;
+    let refusal = ferrite.kv().txn(nested_put("refused", 50)).await;
+    assert_eq!(refusal.expect_err("too deep").code(), Code::InvalidArgument);
+    for levels in [50, 128] {
+        let key = levels.to_string();
+        // This client cannot decode a response of that depth.
+        let _executed = etcd.kv().txn(nested_put(&key, levels)).await;
+        assert_eq!(calls::get(&ferrite, &key).await.as_deref(), Some("value"));
+    }
+    assert_eq!(calls::get(&etcd, "refused").await, None);
+    cluster.hash_kv_all(0).await;
 }
