@@ -11,6 +11,7 @@ mod error;
 mod key_ranges;
 pub mod password;
 mod permission_order;
+mod range_end;
 mod reversed_range;
 mod state;
 mod store;

@@ -4,7 +4,7 @@
 //! etcd searches a red-black tree of the user's permissions for one that contains the start. That search can skip a subtree, so the
 //! answer depends on the shape of the tree. This file builds a tree of the same shape.
 
-use crate::key_ranges::End;
+use crate::range_end::End;
 
 /// The permissions of a user, as etcd arranges them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -21,5 +21,4 @@ pub mod net;
 pub mod process;
 pub mod program;
 pub mod proxy;
-mod runtime;
 pub mod telemetry;

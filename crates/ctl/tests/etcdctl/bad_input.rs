@@ -118,6 +118,16 @@ fn missing_permissions_are_named() {
     }
 }
 
+async fn top_shows_the_memory(flags: &[&str]) {
+    let top = [flags, &["top", "--once", "--interval=100ms", "-w", "json"]].concat();
+    // `top` waits only half a second for the metrics, which a busy machine can exceed.
+    wait_until("top shows the member's memory", async || {
+        let top = ctl(&top).stdout;
+        top.contains("\"memoryBytes\":") && !top.contains("\"memoryBytes\":null")
+    })
+    .await;
+}
+
 #[tokio::test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 async fn untrusted_certificates_are_reported() {
@@ -208,17 +218,7 @@ async fn untrusted_certificates_are_reported() {
         "--key",
         &client.key,
     ];
-    let top = [
-        &secure[..],
-        &["top", "--once", "--interval=100ms", "-w", "json"],
-    ]
-    .concat();
-    // `top` waits only half a second for the metrics, which a busy machine can exceed.
-    wait_until("top shows the member's memory", async || {
-        let top = ctl(&top).stdout;
-        top.contains("\"memoryBytes\":") && !top.contains("\"memoryBytes\":null")
-    })
-    .await;
+    top_shows_the_memory(&secure).await;
     let scale = [&secure[..], &["check", "datascale"]].concat();
     let scale = ctl(&scale);
     let passed = "PASS: Approximate system memory used : ";

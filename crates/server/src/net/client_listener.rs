@@ -190,7 +190,7 @@ impl ClientServer {
                 unfinished: Arc::clone(&options.unfinished),
             };
             let stopped = stopped.clone();
-            let runtime = crate::runtime::for_one_thread()?;
+            let runtime = super::runtime::for_one_thread()?;
             let thread = std::thread::Builder::new()
                 .name(name)
                 .spawn(move || runtime.block_on(serve_connections(connections, server, stopped)))?;
@@ -203,7 +203,7 @@ impl ClientServer {
             let next = Arc::clone(&next);
             let connection_limit = options.connection_limit.clone();
             let stopped = stopped.clone();
-            let runtime = crate::runtime::for_one_thread()?;
+            let runtime = super::runtime::for_one_thread()?;
             let thread = std::thread::Builder::new()
                 .name("accept".into())
                 .spawn(move || {

@@ -11,5 +11,6 @@ pub mod keepalive;
 pub mod listeners;
 pub mod memory;
 pub mod refusal;
+pub(crate) mod runtime;
 pub mod small_frames;
 pub mod tls;

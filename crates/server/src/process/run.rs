@@ -64,7 +64,7 @@ pub enum Outcome {
 /// # Errors
 /// Returns a [`RunError`] if the member cannot start. A fatal error after the start ends the process.
 pub fn run(config: &Config) -> Result<Outcome, RunError> {
-    let runtime = crate::runtime::for_one_thread().map_err(RunError::Runtime)?;
+    let runtime = crate::net::runtime::for_one_thread().map_err(RunError::Runtime)?;
     runtime.block_on(run_member(config))
 }
 

@@ -18,7 +18,7 @@ pub(super) fn count() -> usize {
 pub(super) fn start() -> io::Result<Vec<Handle>> {
     let mut runtimes = vec![Handle::current()];
     for index in 1..count() {
-        let runtime = crate::runtime::for_one_thread()?;
+        let runtime = crate::net::runtime::for_one_thread()?;
         runtimes.push(runtime.handle().clone());
         std::thread::Builder::new()
             .name(format!("peer-{index}"))
