@@ -112,11 +112,7 @@ impl<R> RaftStage<R> {
             MessageType::MsgHeartbeat => Report::request(message),
             MessageType::MsgHeartbeatResp => {
                 let voters = self.raw.progress().filter(|(_, it)| !it.is_learner);
-                // The leader answers with one database after another, and none can be installed before the log works again.
-                let hangs = self.disks.own.writes.current_ticks()
-                    >= PATIENCE_TIMEOUTS * self.params.election_ticks;
-                return self.disks.own.complete(message, voters.count())
-                    && !(hangs && self.raw.has_unstable_snapshot());
+                return self.disks.own.complete(message, voters.count());
             }
             _ => {}
         }
