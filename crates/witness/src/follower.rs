@@ -551,12 +551,14 @@ impl Witness {
         let mut removals = term.held.changes.iter().filter(|it| {
             wire::removes(it, term.leader) && !injected_bug!("witness-removes-leader")
         });
+        // The remaining member may lack the entries after the leader's removal, and could then never get the vote of the witness.
+        let is_leader_removed = self.record.cluster.is_removed(term.leader);
         let end =
             match helps || term.leader_decides || injected_bug!("witness-acknowledges-at-once") {
-                true => removals
+                true if !is_leader_removed => removals
                     .next()
                     .map_or(LogIndex::MAX, |entry| entry.index - 1),
-                false => LogIndex::ZERO,
+                _ => LogIndex::ZERO,
             };
         let limit = end.max(term.committed).min(term.matched).max(term.stored);
         if helps {

@@ -1,0 +1,74 @@
+//! The witness must not get ahead of the member that remains when the leader has removed itself.
+
+use ferrite_membership::{Cluster, ClusterId, Member};
+use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId, Term};
+use ferrite_witness::{Record, Witness, wire};
+use prost::Message as _;
+
+const LEADER: MemberId = MemberId(1);
+const WITNESS: MemberId = MemberId(3);
+const TERM: Term = Term(2);
+/// The three entries of the bootstrap precede it.
+const REMOVAL: LogIndex = LogIndex(4);
+
+fn from_leader(kind: MessageType) -> Message {
+    let mut message = Message {
+        msg_type: kind as i32,
+        from: LEADER,
+        to: WITNESS,
+        term: TERM,
+        ..Message::default()
+    };
+    wire::address_to_witness(&mut message, true);
+    message
+}
+
+/// An append of one entry, whose sender has committed all entries up to its removal.
+fn append(previous_term: Term, entry: Entry) -> Message {
+    Message {
+        log_term: previous_term,
+        index: entry.index - 1,
+        commit: REMOVAL,
+        entries: vec![Entry {
+            term: TERM,
+            ..entry
+        }],
+        ..from_leader(MessageType::MsgApp)
+    }
+}
+
+#[test]
+fn a_witness_that_stands_in_stores_no_entry_after_the_removal_of_its_leader() {
+    let members = (1..=3).map(|id| Member {
+        id: MemberId(id),
+        ..Member::default()
+    });
+    let record = Record::new(WITNESS, Cluster::from_members(ClusterId(1), members));
+    let first_term = record.last().0;
+    let mut witness = Witness::new(record, "w", 10);
+    let change = ConfChange {
+        change_type: ConfChangeType::ConfChangeRemoveNode as i32,
+        node_id: LEADER,
+        ..ConfChange::default()
+    };
+    let removal = Entry {
+        index: REMOVAL,
+        entry_type: EntryType::EntryConfChange as i32,
+        data: change.encode_to_vec().into(),
+        ..Entry::default()
+    };
+    let write = Entry {
+        index: REMOVAL + 1,
+        ..Entry::default()
+    };
+    for message in [
+        from_leader(MessageType::MsgHeartbeat),
+        append(first_term, removal),
+        append(TERM, write),
+    ] {
+        witness.step(message).expect("no fault");
+    }
+    assert!(witness.record().cluster.is_removed(LEADER));
+    assert_eq!(witness.record().last(), (TERM, REMOVAL));
+}
