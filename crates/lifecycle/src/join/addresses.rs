@@ -247,6 +247,8 @@ impl Addresses {
             MessageType::MsgVote if (message.term, message.from) == (state.term, state.vote) => {
                 return Receipt::Drop;
             }
+            // etcd 3.5 drops the address from a read that it passes on.
+            MessageType::MsgReadIndex if message.vote.0 == UNSTATED => {}
             kind if is_counted(kind) && is_tracked && message.from != self.id => {
                 match self.heard.insert(message.from, message.vote.0) {
                     None => return Receipt::FirstOfSender,
@@ -315,6 +317,19 @@ mod tests {
         let promotion = crate::rejoin::Change::Promote(MemberId(3)).encode();
         own.note_append(LogIndex(5), [(LogIndex(5), promotion)]);
         assert_eq!(is_heard(&own, 3, &[7, 8]), [true; 2]);
+    }
+
+    #[test]
+    fn a_read_that_has_lost_its_address_is_not_from_another_process() {
+        let (sender, mut leader) = (process(MemberId(1), "a"), process(MemberId(2), "b"));
+        let mut receive = |mut message| leader.receive(&mut message, HardState::default(), true);
+        let response = sent(&sender, MessageType::MsgHeartbeatResp);
+        assert_eq!(receive(response.clone()), Receipt::FirstOfSender);
+        let passed_on = Message {
+            vote: MemberId(UNSTATED),
+            ..sent(&sender, MessageType::MsgReadIndex)
+        };
+        assert_eq!([passed_on, response].map(receive), [Receipt::Handle; 2]);
     }
 
     #[test]
