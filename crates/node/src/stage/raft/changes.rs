@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::Cluster;
 use ferrite_proto::raftpb::{Entry, EntryType, Message, MessageType};
-use ferrite_proto::{LogIndex, MemberId};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_witness::wire;
 
 use super::RaftStage;
@@ -34,6 +34,20 @@ fn is_of_election(message: &Message) -> bool {
             message.msg_type(),
             MessageType::MsgPreVoteResp | MessageType::MsgVoteResp
         )
+}
+
+/// Returns the committed entry that a message of an election names, and a term that is not below its sender's.
+pub(super) fn change_named_in(message: &Message) -> Option<((Term, LogIndex), Term)> {
+    let entry = message
+        .entries
+        .first()
+        .filter(|_| is_of_election(message))?;
+    // A pre-vote asks for the term after the sender's.
+    let ahead = u64::from(message.msg_type() == MessageType::MsgPreVote);
+    Some((
+        (entry.term, entry.index),
+        message.term.saturating_sub(ahead),
+    ))
 }
 
 /// The membership changes in the log.
@@ -89,32 +103,29 @@ impl<R> RaftStage<R> {
         if is_of_election(message) && message.to != self.params.id {
             // All entries before the start of the log are committed too.
             let index = self.raw.config_index().max(self.log_start());
-            match self.raw.entry_term(index) {
-                // The `log_term` of a request is that of the candidate's last entry.
-                Ok(_) if is_vote_request(message) => message.commit = index,
-                Ok(term) => (message.log_term, message.commit) = (term, index),
-                Err(_) => {}
+            if let Ok(term) = self.raw.entry_term(index) {
+                message.entries = vec![Entry {
+                    term,
+                    index,
+                    // A witness would take an ordinary entry for a write.
+                    entry_type: EntryType::EntryConfChange as i32,
+                    ..Entry::default()
+                }];
             }
         }
         (message.responses.iter_mut()).for_each(|it| self.state_last_change(it));
     }
 
-    /// Commits the change that a message of an election names, if this log has the same entry.
-    pub(super) fn learn_last_change(&mut self, message: &Message) {
-        if !is_of_election(message) || message.commit > self.raw.last_index() {
-            return;
-        }
-        let term = match is_vote_request(message) {
-            false => Ok(message.log_term),
-            // A log that has the candidate's last entry also has all its earlier ones.
-            true if self.raw.entry_term(message.index) == Ok(message.log_term) => {
-                self.raw.entry_term(message.commit)
-            }
-            true => return,
-        };
-        if let Ok(term) = term {
-            self.raw.learn_commit(term, message.commit);
-        }
+    /// Copies the responses of a removed member to candidates, to send them before its sync. It may be the only one that knows of its
+    /// removal, and its disk may hang. Each copy is the response to a pre-vote, which promises nothing.
+    pub(super) fn early_answers(&self, responses: &[Message]) -> impl Iterator<Item = Message> {
+        let is_removed = || self.raw.progress().all(|(id, _)| id != self.params.id);
+        (responses.iter())
+            .filter(move |it| is_of_election(it) && is_removed())
+            .map(|response| Message {
+                msg_type: MessageType::MsgPreVoteResp as i32,
+                ..response.clone()
+            })
     }
 
     /// Counts a tick. Returns whether this member has led for an election timeout after its own removal. Its heartbeats have told the

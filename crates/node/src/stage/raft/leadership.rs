@@ -173,7 +173,7 @@ impl<R> RaftStage<R> {
 
     pub(super) fn tick_leadership(&mut self) {
         if let Some((term, index)) = self.gate.committed() {
-            self.raw.learn_commit(term, index);
+            self.raw.learn_commit((term, index), term);
         }
         // A witness does not acknowledge the removal of the leader.
         if !self.witnesses.ids.is_empty()

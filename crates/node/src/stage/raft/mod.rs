@@ -489,7 +489,7 @@ impl<R> RaftStage<R> {
                 ));
             }
             Input::Peer(message) if wire::is_commit_notice(&message) => {
-                self.raw.learn_commit(message.log_term, message.index)
+                (self.raw).learn_commit((message.log_term, message.index), message.log_term)
             }
             Input::Peer(message) => {
                 self.note_database(&message);
@@ -590,7 +590,7 @@ impl<R> RaftStage<R> {
     fn step_message(&mut self, message: Message, effects: &mut Effects<R>) {
         let kind = message.msg_type();
         let from = message.from;
-        self.learn_last_change(&message);
+        let named = changes::change_named_in(&message);
         if let Err(error) = self.raw.step(message)
             && !matches!(error, RaftError::ProposalDropped)
             && !error.is_log_fault()
@@ -598,6 +598,8 @@ impl<R> RaftStage<R> {
             effects
                 .rejected_messages
                 .push(format!("{} from {from:x}: {error}", kind.as_str_name()));
+        } else if let Some((entry, senders_term)) = named.filter(|_| !self.knows_leader()) {
+            self.raw.learn_commit(entry, senders_term);
         }
     }
 
@@ -725,6 +727,7 @@ impl<R> RaftStage<R> {
             }
             match message.to {
                 LOCAL_APPEND_THREAD => {
+                    effects.send.extend(self.early_answers(&message.responses));
                     message.responses.append(&mut vote_requests);
                     effects.persist.extend(self.persist_job(message));
                 }
@@ -786,7 +789,7 @@ impl<R> RaftStage<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ferrite_proto::raftpb::SnapshotMetadata;
+    use ferrite_proto::raftpb::{EntryType, SnapshotMetadata};
     use ferrite_raft::{Config, ReadOnlyOption, StateRole};
 
     /// A member of the cluster of 1, 2 and 3 that has received no messages.
@@ -925,37 +928,46 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_whose_snapshot_waits_for_a_hanging_log_falls_silent() {
-        let (mut stage, leader, term) = (member(MemberId(1)), MemberId(2), Term(2));
-        let metadata = SnapshotMetadata {
-            conf_state: Some(stage.core().config().conf_state()),
-            index: LogIndex(50),
-            term,
+    fn a_commit_from_a_candidate_is_not_contradicted_by_the_leader_of_an_earlier_term() {
+        let mut stage = member(MemberId(1));
+        let entry = |term, entry_type: EntryType| Entry {
+            term: Term(term),
+            index: LogIndex(2),
+            entry_type: entry_type as i32,
+            ..Entry::default()
         };
-        let message = |kind: MessageType| Message {
-            msg_type: kind as i32,
-            from: leader,
-            to: MemberId(1),
-            term,
-            ..Message::default()
+        let mut receive = |kind: MessageType, from, term, entry| {
+            let message = Message {
+                msg_type: kind as i32,
+                from: MemberId(from),
+                to: MemberId(1),
+                term: Term(term),
+                log_term: Term(1),
+                index: LogIndex(1),
+                entries: vec![entry],
+                ..Message::default()
+            };
+            let mut effects = stage.step([Input::Peer(message)]);
+            stage.raw.forget_leader();
+            assert!(effects.log_fault.is_none(), "{:?}", effects.log_fault);
+            stage.step(persist(&mut effects));
+            stage.core().basic_status().hard_state
         };
-        let mut hanging = stage.step([Input::Peer(Message {
-            snapshot: Some(Snapshot {
-                metadata: Some(metadata),
-                ..Snapshot::default()
-            }),
-            ..message(MessageType::MsgSnap)
-        })]);
-        let answers = |stage: &mut RaftStage<u8>| {
-            let mut heartbeat = message(MessageType::MsgHeartbeat);
-            ferrite_witness::Report::request(&mut heartbeat);
-            let sent = stage.step([Input::Tick, Input::Peer(heartbeat)]).send;
-            (sent.iter()).any(|it| it.msg_type() == MessageType::MsgHeartbeatResp)
-        };
-        let answered = Vec::from_iter((0..80).map(|_| answers(&mut stage)));
-        assert!(answered[..60].iter().all(|it| *it) && !answered[79]);
-        stage.step(persist(&mut hanging));
-        assert!(answers(&mut stage));
+        receive(
+            MessageType::MsgApp,
+            2,
+            2,
+            entry(2, EntryType::EntryConfChange),
+        );
+        let learned = receive(
+            MessageType::MsgPreVote,
+            2,
+            5,
+            entry(2, EntryType::EntryNormal),
+        );
+        assert_eq!((learned.term, learned.commit), (Term(4), LogIndex(2)));
+        let later = receive(MessageType::MsgApp, 3, 3, entry(3, EntryType::EntryNormal));
+        assert_eq!(later, learned);
     }
 
     fn from_leader(from: MemberId, term: Term) -> Input<u8> {

@@ -1,5 +1,7 @@
 //! Some voters have not learned that a change of the membership is committed, or have not applied it. A quorum must serve all the same.
 
+use std::time::Duration;
+
 use ferrite_lifecycle::rejoin::Change;
 use ferrite_proto::MemberId;
 use ferrite_testkit::ServerKind::{self, Etcd, Ferrite, Witness};
@@ -8,7 +10,7 @@ use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls, put_until_accepted, wait_unt
 use super::by_join::{machines, members_until, says, start, vote};
 use super::by_join_beside_copies::kill;
 use super::reconfiguration::{add, found};
-use super::stopped_logs::{append, level_logs};
+use super::stopped_logs::{append, level_logs, raise_term};
 use crate::durability::failpoints;
 use crate::support::wire;
 use crate::{STABLE_ELECTION_MS, beside_others};
@@ -124,16 +126,53 @@ async fn a_candidate_learns_from_a_voter_that_a_removal_is_committed() {
     elect_the_longer_log(&cluster, || Change::Remove(removed, None)).await;
 }
 
-#[tokio::test]
-async fn a_voter_learns_from_a_candidate_that_its_promotion_is_committed() {
-    let _shared = beside_others().await;
+/// Returns two voters and a learner, with the ID of the learner.
+async fn with_learner() -> (Cluster, MemberId) {
     let cluster = machines(3).build();
     found(&cluster, 2).await;
     let learner = MemberId(add(&cluster, &[0], 2, true).await);
     let existing = "--initial-cluster-state=existing".to_owned();
     cluster.member(2).start_once_with(&[existing]);
     cluster.member(2).ready(WAIT_TIMEOUT).await;
+    (cluster, learner)
+}
+
+#[tokio::test]
+async fn a_voter_learns_from_a_candidate_that_its_promotion_is_committed() {
+    let _shared = beside_others().await;
+    let (cluster, learner) = with_learner().await;
     elect_the_longer_log(&cluster, || Change::Promote(learner)).await;
+}
+
+#[tokio::test]
+async fn a_learner_whose_log_has_parted_from_the_candidates_learns_of_its_promotion() {
+    let _shared = beside_others().await;
+    let (cluster, learner) = with_learner().await;
+    kill(&cluster, &[0, 1, 2]);
+    level_logs(&cluster, [1, 2]);
+    append(&cluster, 1, Some(Change::Promote(learner)), true);
+    append(&cluster, 1, None, false);
+    append(&cluster, 2, Some(Change::Promote(learner)), false);
+    raise_term(&cluster, 2);
+    append(&cluster, 2, None, false);
+    cluster.member(1).start();
+    cluster.member(2).start();
+    put_until_accepted(&cluster.client(1), "after").await;
+}
+
+#[tokio::test]
+async fn a_removed_member_whose_disk_hangs_tells_the_last_voter_of_the_removal() {
+    let _shared = beside_others().await;
+    let builder = machines(2).extra_args(&["--pre-vote=false"]);
+    let cluster = builder.sync_time(Duration::ZERO).start().await;
+    learn_removal_from_removed_member(&cluster, |at| {
+        if at == 1 {
+            // Without a pre-vote, the candidate gives the removed member a term to write.
+            cluster.member(0).set_sync_time(Duration::MAX);
+        }
+        cluster.member(at).start();
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -65,3 +65,14 @@ pub(super) fn append(cluster: &Cluster, at: usize, change: Option<Change>, is_co
         .expect("the entry is written");
     log.close().expect("the log is closed");
 }
+
+/// Puts a stopped member into the next term.
+pub(super) fn raise_term(cluster: &Cluster, at: usize) {
+    let (mut log, _) = open_log(cluster, at);
+    let state = HardState {
+        term: log.hard_state().term + 1,
+        ..*log.hard_state()
+    };
+    (log.save(Some(&state), &[], true)).expect("the term is written");
+    log.close().expect("the log is closed");
+}
