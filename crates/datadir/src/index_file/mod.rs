@@ -171,7 +171,9 @@ impl IndexFile {
         let Some(mut rewrite) = self.rewrite.take() else {
             return Ok(());
         };
-        if !rewrite.step(self.out.section(length), appended * REWRITE_SPEED)? {
+        // A start or a received snapshot discards the rewrite, so that of a small file must end within a few commits.
+        let budget = (appended * REWRITE_SPEED).max(slack_bytes / 4);
+        if !rewrite.step(self.out.section(length), budget)? {
             self.rewrite = Some(rewrite);
             return Ok(());
         }

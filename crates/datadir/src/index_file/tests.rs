@@ -195,3 +195,20 @@ fn rewrites_keep_the_file_small_and_every_commit_readable() {
         assert!(section.remaining() < 8_000, "{} bytes", section.remaining());
     }
 }
+
+/// A start and a received snapshot both discard an unfinished rewrite.
+#[test]
+fn the_file_stays_small_although_it_is_opened_again_and_again() {
+    let ((mut location, mut out), mut pages) = (create(), Checksums::default());
+    location.slack_bytes = 20_000;
+    let mut index = resume(&location, commit(&mut out, &mut pages, &[1], &[]));
+    for main in 2..1_500 {
+        commit(&mut index.out, &mut pages, &[main], &[main - 1]);
+        index.committed(&pages).expect("a commit");
+        if main % 20 == 0 {
+            index = resume(&location, pages.stamp());
+        }
+        let length = bytes(&location).len();
+        assert!(length < 30_000, "{length} bytes");
+    }
+}
