@@ -24,7 +24,7 @@ pub use store::{AuthResponse, Store};
 /// The superuser. It has every permission as long as it has the role of the same name.
 pub const ROOT: &str = "root";
 
-/// The longest name of a user or a role. The name is a key of the database file, and bbolt's format allows no longer key.
+/// The longest name of a user or a role. The name is a key of the database file, and this is bbolt's limit for a key.
 pub const NAME_BYTES_MAX: usize = 32_768;
 
 /// Checks that the database file can store a user or a role with this name.
