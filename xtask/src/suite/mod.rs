@@ -27,7 +27,7 @@ use crate::needs::{self, Needs};
 use crate::run::{cargo, print, say};
 use crate::{PROFILE, in_ci, quick_tier, root, setup, target_dir, variable, walkthroughs};
 
-/// Time limit in CI for a step that nextest does not run, in seconds.
+/// Time limit in CI for a test program that nextest does not run, in seconds.
 const STEP_LIMIT: &str = "3000";
 
 /// The test programs of the simulator that `--long` runs, optimised and with the injected bugs.
@@ -182,24 +182,31 @@ impl Suite {
     }
 
     /// Returns a command with the environment of the tests. In CI it has a time limit.
-    fn command(&self, niceness: &str, program: impl AsRef<OsStr>) -> Command {
-        let mut command = Command::new("nice");
-        command.args(["-n", niceness]);
-        if in_ci() && self.tier != Tier::Long {
-            command.args(["timeout", "--kill-after=10", STEP_LIMIT]);
+    fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        if !in_ci() || self.tier == Tier::Long {
+            return self.with_environment(Command::new(program));
         }
-        command.arg(program).current_dir(root());
+        let mut command = Command::new("timeout");
+        command.args(["--kill-after=10", STEP_LIMIT]).arg(program);
+        self.with_environment(command)
+    }
+
+    /// Returns a command with the lowest priority. It has no time limit, because it hardly advances while the tests run.
+    fn background_command(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = Command::new("nice");
+        command.args(["-n", "19"]).arg(program);
+        self.with_environment(command)
+    }
+
+    fn with_environment(&self, mut command: Command) -> Command {
+        command.current_dir(root());
         command.envs(self.variables.iter().cloned());
         command
     }
 
     fn libtest<'a>(&self, batch: &Batch<'a>) -> Result<Vec<Failure<'a>>> {
         let is_alone = self.build == Build::Whole;
-        libtest::run(
-            self.command("0", &batch.program.executable),
-            batch,
-            is_alone,
-        )
+        libtest::run(self.command(&batch.program.executable), batch, is_alone)
     }
 
     /// Runs each batch in its own program, and returns the outcomes in the same order.
@@ -287,7 +294,7 @@ impl Suite {
     }
 
     fn doctests(&self) -> Result<Step> {
-        let mut command = self.command("0", cargo().get_program());
+        let mut command = self.command(cargo().get_program());
         command
             .args(["test", "--no-fail-fast", "--doc", "--profile", PROFILE])
             // With other features than in the build of the tests, all crates would be built again.
@@ -297,12 +304,12 @@ impl Suite {
 
     fn check(&self) -> Result<Step> {
         let xtask = std::env::current_exe().map_err(Error::io("finding the program xtask"))?;
-        Step::start("check", self.command("19", xtask).arg("check"))
+        Step::start("check", self.background_command(xtask).arg("check"))
     }
 
     /// Starts the optimised simulator, with its injected bugs. It needs no clock, and so it has the lowest priority.
     fn simulator(&self) -> Result<Step> {
-        let mut command = self.command("19", cargo().get_program());
+        let mut command = self.background_command(cargo().get_program());
         command
             .args(["test", "--locked", "--profile", "sim", "--no-fail-fast"])
             .args(["-p", "ferrite-sim", "--features", "mutations"])
