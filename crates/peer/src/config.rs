@@ -123,6 +123,10 @@ pub trait Handler: Send + Sync + 'static {
     fn keeps_databases(&self) -> bool {
         true
     }
+    /// Whether raft has accepted a snapshot whose database is not installed yet.
+    fn is_installing(&self) -> bool {
+        false
+    }
     /// Opens the database for a `MsgSnap`. Called on a thread that may block.
     ///
     /// # Errors

@@ -30,7 +30,7 @@ use crate::headers::{self, CLUSTER_ID, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_V
 use crate::peer::{Rejected, check_receiver, receive};
 use crate::shared_task::SharedTask;
 use crate::snapshot_fetch::FETCH_PATH;
-use crate::snapshot_recv::Saver;
+use crate::snapshot_recv::{Saver, wait_for_installation};
 use crate::stats::{Inflight, add};
 use crate::stream_out::StreamBody;
 use crate::stream_slot::StreamKind;
@@ -628,6 +628,9 @@ impl Server {
                 bytes += chunk.len() as u64;
             }
             return Ok((bytes, None));
+        }
+        if !wait_for_installation(&*core.handler, limit).await {
+            return Err("this member has not installed the previous snapshot".to_owned());
         }
         let dir = core.config.snap_dir.clone();
         let mut saver = Saver::start(dir, index, core.handler.check_snapshot(msg));

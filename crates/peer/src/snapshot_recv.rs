@@ -10,7 +10,7 @@ use bytes::Bytes;
 use ferrite_proto::LogIndex;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::config::SnapshotCheck;
+use crate::config::{Handler, SnapshotCheck};
 
 /// Most chunks that wait for the disk. Together with the HTTP read buffer this limits the memory of a transfer.
 const CHUNKS: usize = 4;
@@ -18,11 +18,26 @@ const CHUNKS: usize = 4;
 /// A sync begins whenever this many more bytes are written. A log on the same disk then never waits for gigabytes.
 const SYNC_BYTES: u64 = 32 << 20;
 
+/// The pause between two looks at an installation that a transfer waits for.
+const INSTALLATION_POLL: Duration = Duration::from_millis(50);
+
 static TEMPORARY: AtomicU64 = AtomicU64::new(0);
 
 /// Name of the database received for a raft snapshot at `index`.
 pub(crate) fn file_name(index: LogIndex) -> String {
     format!("{index:016x}.snap.db")
+}
+
+/// Waits until the member has installed the databases that raft has accepted. Returns `false` if that takes longer than `limit`.
+///
+/// A member whose log or database file hangs installs none. Without this wait, it would fill its disk with later ones.
+pub(crate) async fn wait_for_installation(handler: &dyn Handler, limit: Duration) -> bool {
+    let installed = async {
+        while handler.is_installing() {
+            tokio::time::sleep(INSTALLATION_POLL).await;
+        }
+    };
+    tokio::time::timeout(limit, installed).await.is_ok()
 }
 
 /// A file that is being written. It is removed if dropped before [`Temporary::keep_as`].

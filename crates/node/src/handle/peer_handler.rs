@@ -125,6 +125,10 @@ impl Handler for PeerHandler {
         }
     }
 
+    fn is_installing(&self) -> bool {
+        self.links.status.snapshot_index() > self.links.applied.get()
+    }
+
     fn open_snapshot(&self, msg: &Message) -> Result<SnapshotSource, String> {
         if msg.context == WITHOUT_DATABASE {
             let engine = self.links.engine.lock().clone();

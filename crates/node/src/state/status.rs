@@ -115,6 +115,8 @@ pub struct Status {
     seen: AtomicU64,
     /// The last entry that may change users or roles.
     rights_index: AtomicU64,
+    /// The index of the last snapshot that raft has accepted.
+    snapshot_index: AtomicU64,
 }
 
 impl Default for Status {
@@ -146,6 +148,7 @@ impl Status {
             origin,
             seen: AtomicU64::new(0),
             rights_index: AtomicU64::new(0),
+            snapshot_index: AtomicU64::new(0),
         }
     }
 
@@ -159,6 +162,12 @@ impl Status {
     /// Notes a snapshot that raft has accepted. It may contain any change of users and roles.
     pub fn note_snapshot(&self, index: LogIndex) {
         self.rights_index.store(index.0, Ordering::Release);
+        self.snapshot_index.store(index.0, Ordering::Release);
+    }
+
+    /// The index of the last snapshot that raft has accepted since the start, or 0.
+    pub fn snapshot_index(&self) -> LogIndex {
+        LogIndex(self.snapshot_index.load(Ordering::Acquire))
     }
 
     /// No committed entry after this index changes users or roles.

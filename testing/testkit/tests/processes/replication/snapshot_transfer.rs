@@ -221,6 +221,30 @@ async fn a_database_with_a_flipped_bit_in_a_leaf_header_is_refused_and_a_sound_o
     cluster.hash_kv_all(0).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_member_whose_log_hangs_takes_no_second_database() {
+    let _turn = beside_others().await;
+    let builder = short_log().variable("GOFAIL_HTTP", "127.0.0.1:0");
+    let cluster = builder.partitionable().start().await;
+    let transfer = transfer_to_last_member(&cluster).await;
+    let follower = cluster.member(2);
+    let failpoints = failpoints::address(follower).await;
+    failpoints::set(&failpoints, "raftBeforeSaveSnap", r#"sleep("10m")"#);
+    let post = async || transfer.post(follower.peer_url(), &transfer.database).await;
+    let first = post().await;
+    assert!(first.starts_with("HTTP/1.1 204"), "{first}");
+    // Raft accepts the first snapshot after that response.
+    wait_until("a snapshot is refused", async || {
+        (post().await).contains("has not installed the previous snapshot")
+    })
+    .await;
+
+    follower.kill9();
+    cluster.start_all().await;
+    cluster.hash_kv_all(0).await;
+}
+
 /// The main branch of etcd sends raft snapshots without data and writes no `.snap` files.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ETCD_ORACLE_DIR"]
