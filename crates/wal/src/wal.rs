@@ -476,10 +476,8 @@ impl Wal {
                 // While the file is open, its removal frees no space and is quick. If it cannot be opened, the removal only takes longer.
                 files.extend(fs.open(&path, OpenMode::Read).ok());
             }
-            if !removed.is_empty() {
-                // A power failure must not leave a gap between the segments.
-                fs.sync_dir(&self.dir).map_err(io("sync", &self.dir))?;
-            }
+            // A power failure must not leave a gap between the segments. So the previous removal is synced, also that of an earlier call.
+            fs.sync_dir(&self.dir).map_err(io("sync", &self.dir))?;
             fs.remove_file(&path).map_err(io("remove", &path))?;
             removed.push(name);
         }
