@@ -1,6 +1,7 @@
-//! Decodes the request in an entry, also a transaction that is nested more deeply than prost allows.
+//! Decodes the request in an entry, also one that etcd takes and prost refuses.
 //!
-//! A member that cannot decode a committed entry can never go on. So this file must accept each depth that another member proposes.
+//! A member that cannot decode a committed entry can never go on. So this file must accept what another member proposes: a
+//! transaction that is nested more deeply than prost allows, and fields that etcd ignores.
 
 use bytes::Bytes;
 use ferrite_proto::etcdserverpb::request_op::Request;
@@ -8,6 +9,8 @@ use ferrite_proto::etcdserverpb::{
     Compare, InternalRaftRequest, RequestHeader, RequestOp, TxnRequest,
 };
 use prost::{DecodeError, Message};
+
+use crate::known_fields::known_fields;
 
 /// The most levels of a transaction that prost decodes in an entry, with its limit of 100 nested messages. An entry with more
 /// levels ends a member of Ferrite 0.3.0.
@@ -49,16 +52,30 @@ struct Nested {
 /// The data are no request of the version-3 API.
 pub fn decode_request(request: &mut InternalRaftRequest, data: &Bytes) -> Result<(), DecodeError> {
     if let Err(error) = request.merge(data.clone()) {
-        *request = deep_request(data).ok_or(error)?;
+        *request = unusual_request(data).ok_or(error)?;
     }
     Ok(())
 }
 
-fn deep_request(data: &Bytes) -> Option<InternalRaftRequest> {
-    let Envelope { txn, header } = Envelope::decode(data.clone()).ok()?;
+/// Returns the request in the data of an entry, if they are a request of the version-3 API.
+pub fn request_of(data: &Bytes) -> Option<InternalRaftRequest> {
+    let mut request = InternalRaftRequest::default();
+    decode_request(&mut request, data).ok().map(|()| request)
+}
+
+fn unusual_request(data: &Bytes) -> Option<InternalRaftRequest> {
+    // Each level has a transaction and an operation. The request itself and the innermost put or range come on top.
+    let data = Bytes::from(known_fields(data, 2 * LEVELS_MAX + 2)?);
+    let request =
+        (InternalRaftRequest::decode(data.clone()).ok()).or_else(|| deep_request(data))?;
+    // A request of the version-2 API has some of the same field numbers, but no header.
+    request.header.is_some().then_some(request)
+}
+
+fn deep_request(data: Bytes) -> Option<InternalRaftRequest> {
+    let Envelope { txn, header } = Envelope::decode(data).ok()?;
     Some(InternalRaftRequest {
-        // A request of the version-2 API has a field 6 too, but no header.
-        header: Some(header?),
+        header,
         txn: Some(deep_txn(txn?, LEVELS_MAX)?),
         ..InternalRaftRequest::default()
     })
@@ -100,7 +117,7 @@ mod tests {
     use super::*;
 
     /// A request with a comparison at each level, whose innermost transaction has a put. The levels take the two branches in turn.
-    fn request_of(levels: usize) -> InternalRaftRequest {
+    fn nested_request(levels: usize) -> InternalRaftRequest {
         let mut request = Request::RequestPut(PutRequest {
             key: "key".into(),
             ..PutRequest::default()
@@ -139,7 +156,7 @@ mod tests {
     #[test]
     fn transactions_are_decoded_up_to_the_limit_and_proposed_as_far_as_prost_decodes_them() {
         for levels in [1, 49, 50, 128, LEVELS_MAX, LEVELS_MAX + 1] {
-            let request = request_of(levels);
+            let request = nested_request(levels);
             let data = Bytes::from(request.encode_to_vec());
             let mut decoded = InternalRaftRequest::default();
             let is_equal = decode_request(&mut decoded, &data).is_ok() && decoded == request;
@@ -149,6 +166,43 @@ mod tests {
                 InternalRaftRequest::decode(data).is_err(),
                 "{levels}"
             );
+        }
+    }
+
+    /// Encodes a field with a length.
+    fn field(number: u32, content: &[u8]) -> Vec<u8> {
+        let mut out = Vec::new();
+        prost::encoding::bytes::encode(number, &content.to_vec(), &mut out);
+        out
+    }
+
+    #[test]
+    fn fields_that_etcd_ignores_are_dropped_at_any_level() {
+        let key_as_varint = vec![0x08, 1];
+        let lease_as_fixed_64 = [vec![0x19], vec![1; 8]].concat();
+        let lease_as_fixed_32 = [vec![0x1d], vec![1; 4]].concat();
+        let key_in_deep_groups = [vec![0x7b; 500], field(1, b"other"), vec![0x7c; 500]].concat();
+        let lease_as_bytes = field(3, b"1");
+        for ignored in [
+            key_as_varint,
+            lease_as_fixed_64,
+            lease_as_fixed_32,
+            key_in_deep_groups,
+            lease_as_bytes,
+        ] {
+            for levels in [1, LEVELS_MAX] {
+                let mut operation = field(2, &[field(1, b"key"), ignored.clone()].concat());
+                let mut txn = Vec::new();
+                for level in 0..levels {
+                    let compare = field(1, &field(3, level.to_string().as_bytes()));
+                    txn = [compare, field([2, 3][level % 2], &operation)].concat();
+                    operation = field(4, &txn);
+                }
+                let without_header = field(6, &txn);
+                let data = [without_header.clone(), field(100, &[0x08, 7])].concat();
+                assert!(request_of(&data.into()) == Some(nested_request(levels)));
+                assert!(request_of(&without_header.into()).is_none());
+            }
         }
     }
 }

@@ -5,6 +5,7 @@
 
 mod tables;
 mod typed_fields;
+mod wire_types;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -45,6 +46,11 @@ pub fn tables_file() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/gateway/src/gen/tables.rs")
 }
 
+/// The file with the wire types of the fields in an entry.
+pub fn wire_types_file() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/apply/src/gen/wire_types.rs")
+}
+
 /// The directory of the `proto` crate.
 pub fn proto_crate() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/proto")
@@ -66,6 +72,14 @@ fn compile() -> Result<FileDescriptorSet, Box<dyn std::error::Error>> {
 /// A `.proto` file cannot be compiled or read, or has a type that the gateway does not support.
 pub fn generate_tables() -> Result<String, Box<dyn std::error::Error>> {
     tables::generate(&compile()?, OFFERED)
+}
+
+/// Generates the table with the wire types of the fields in an entry.
+///
+/// # Errors
+/// A `.proto` file cannot be compiled or read, or has a type that the table does not support.
+pub fn generate_wire_types() -> Result<String, Box<dyn std::error::Error>> {
+    wire_types::generate(&compile()?)
 }
 
 /// Generates all files. Returns their contents by path below `src/gen`.

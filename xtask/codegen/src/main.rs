@@ -13,5 +13,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ferrite_codegen::tables_file(),
         ferrite_codegen::generate_tables()?,
     )?;
+    std::fs::write(
+        ferrite_codegen::wire_types_file(),
+        ferrite_codegen::generate_wire_types()?,
+    )?;
     Ok(())
 }

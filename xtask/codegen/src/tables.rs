@@ -11,17 +11,17 @@ use prost_types::{
     MethodDescriptorProto,
 };
 
-type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
+pub type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
 /// The types of the schema by full name, with a leading dot.
 #[derive(Default)]
-struct Known<'a> {
+pub struct Known<'a> {
     messages: BTreeMap<String, &'a DescriptorProto>,
     enums: BTreeMap<String, &'a EnumDescriptorProto>,
 }
 
 impl<'a> Known<'a> {
-    fn of(files: &'a FileDescriptorSet) -> Self {
+    pub fn of(files: &'a FileDescriptorSet) -> Self {
         let mut known = Known::default();
         for file in &files.file {
             let package = format!(".{}", file.package());
@@ -46,7 +46,7 @@ impl<'a> Known<'a> {
         self.messages.insert(name, message);
     }
 
-    fn message(&self, name: &str) -> Outcome<&'a DescriptorProto> {
+    pub fn message(&self, name: &str) -> Outcome<&'a DescriptorProto> {
         let found = self.messages.get(name).copied();
         found.ok_or_else(|| format!("no message {name}").into())
     }
@@ -187,7 +187,7 @@ fn write_field(
 }
 
 /// Returns the name of a table.
-fn constant(name: &str) -> String {
+pub fn constant(name: &str) -> String {
     let name = name.trim_start_matches('.').replace('.', "_");
     let mut out = String::new();
     let mut lower = false;

@@ -35,3 +35,13 @@ fn committed_tables_match_the_schema() {
         "the gateway's tables are stale: run `cargo run -p ferrite-codegen`"
     );
 }
+
+#[test]
+fn committed_wire_types_match_the_schema() {
+    let table = ferrite_codegen::generate_wire_types().expect("the schema compiles");
+    let found = std::fs::read_to_string(ferrite_codegen::wire_types_file()).unwrap_or_default();
+    assert!(
+        found == table,
+        "the wire types are stale: run `cargo run -p ferrite-codegen`"
+    );
+}

@@ -4,9 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use ferrite_proto::LogIndex;
-use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::raftpb::{Entry, EntryType};
-use prost::Message as _;
 
 /// The first byte of a revocation: the key of the field `lease_revoke`. Members encode fields in the order of their numbers, and
 /// the header has a higher one.
@@ -19,7 +17,7 @@ pub(crate) fn revoked_by(entry: &Entry) -> Option<i64> {
     if entry.data.first() != Some(&FIRST_BYTE) || entry.entry_type() != EntryType::EntryNormal {
         return None;
     }
-    let request = InternalRaftRequest::decode(entry.data.clone()).ok()?;
+    let request = ferrite_apply::request_of(&entry.data)?;
     Some(request.lease_revoke?.id)
 }
 
@@ -29,7 +27,7 @@ pub(crate) fn granted_by(entry: &Entry) -> Option<i64> {
     {
         return None;
     }
-    let request = InternalRaftRequest::decode(entry.data.clone()).ok()?;
+    let request = ferrite_apply::request_of(&entry.data)?;
     Some(request.lease_grant?.id)
 }
 

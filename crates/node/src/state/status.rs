@@ -4,11 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::raftpb::Entry;
 use ferrite_proto::{LogIndex, MemberId, Term};
 use parking_lot::Mutex;
-use prost::Message as _;
 use tokio::sync::watch;
 
 /// How a request about users, roles or versions begins: with the key of the field `header`. Members encode fields in the order of
@@ -18,8 +16,8 @@ const HEADER_KEY: [u8; 2] = [0xa2, 0x06];
 /// Whether an entry may change users or roles. Other requests about them are frequent, and must not delay a check of rights.
 fn changes_rights(entry: &Entry) -> bool {
     entry.data.starts_with(&HEADER_KEY)
-        && InternalRaftRequest::decode(entry.data.clone())
-            .is_ok_and(|request| ferrite_apply::changes_rights(&request))
+        && ferrite_apply::request_of(&entry.data)
+            .is_some_and(|request| ferrite_apply::changes_rights(&request))
 }
 
 /// What the disk of the log means for the clients of a member.

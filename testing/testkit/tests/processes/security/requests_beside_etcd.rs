@@ -7,6 +7,7 @@ use pb::request_op::Request as Op;
 
 use super::auth::{CHEAP, add_role, add_user, count, grant_role, login, permit, switch_on};
 use crate::beside_others;
+use crate::support::wire::{self, Wire};
 
 async fn etcd_and_ferrite() -> Cluster {
     let builder = Cluster::builder().kinds(&[ServerKind::Etcd, ServerKind::Ferrite]);
@@ -127,5 +128,21 @@ async fn a_deeply_nested_transaction_ends_no_member() {
         assert_eq!(calls::get(&ferrite, &key).await.as_deref(), Some("value"));
     }
     assert_eq!(calls::get(&etcd, "refused").await, None);
+    cluster.hash_kv_all(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_field_with_the_wrong_wire_type_that_etcd_takes_ends_no_member() {
+    let _turn = beside_others().await;
+    let cluster = etcd_and_ferrite().await;
+    // The key, the value, and the lease with a length instead of a number.
+    let put = wire::message(false, b"\x0a\x01k\x12\x01v\x1a\x01x");
+    let mut etcd = Wire::open(cluster.member(0).endpoint()).await;
+    let call = wire::call("/etcdserverpb.KV/Put", &[]);
+    etcd.begin(1, &call, &put).await;
+    assert_eq!(etcd.answer(1).await.0["grpc-status"], "0");
+    let value = calls::get(&cluster.client(1), "k").await;
+    assert_eq!(value.as_deref(), Some("v"));
     cluster.hash_kv_all(0).await;
 }

@@ -1,0 +1,73 @@
+//! Drops the fields of an entry that etcd ignores.
+//!
+//! etcd keeps the fields of a request that it does not know, and proposes them with the request. For etcd 3.7, a field with the
+//! wrong wire type is such a field. prost refuses it, and also unknown groups that are nested deeply.
+
+use prost::encoding::{decode_varint, encode_varint};
+
+/// The fields of a message by their numbers.
+struct Fields(&'static [(u64, Kind)]);
+
+/// How a field is encoded.
+enum Kind {
+    Varint,
+    Bytes,
+    Message(&'static Fields),
+}
+
+include!("gen/wire_types.rs");
+
+const VARINT: u64 = 0;
+const FIXED_64: u64 = 1;
+const LENGTH_DELIMITED: u64 = 2;
+const START_GROUP: u64 = 3;
+const END_GROUP: u64 = 4;
+const FIXED_32: u64 = 5;
+
+/// Returns the request of an entry with only the fields of the schema. Returns `None` if the data are no protobuf message, or
+/// nest more than `depth` messages.
+pub(crate) fn known_fields(data: &[u8], depth: usize) -> Option<Vec<u8>> {
+    keep_known(data, &ETCDSERVERPB_INTERNAL_RAFT_REQUEST, depth)
+}
+
+fn keep_known(mut data: &[u8], fields: &Fields, depth: usize) -> Option<Vec<u8>> {
+    let below = depth.checked_sub(1)?;
+    let mut kept = Vec::new();
+    // No message of the schema has a group, so all fields inside one are unknown.
+    let mut open_groups = 0_usize;
+    while !data.is_empty() {
+        let start = data;
+        let key = decode_varint(&mut data).ok()?;
+        let (number, wire_type) = (key >> 3, key & 7);
+        let length = match wire_type {
+            VARINT => decode_varint(&mut data).map(|_| 0).ok()?,
+            FIXED_64 => 8,
+            LENGTH_DELIMITED => usize::try_from(decode_varint(&mut data).ok()?).ok()?,
+            START_GROUP => {
+                open_groups += 1;
+                0
+            }
+            END_GROUP => {
+                open_groups = open_groups.checked_sub(1)?;
+                0
+            }
+            FIXED_32 => 4,
+            _ => return None,
+        };
+        let content = data.split_off(..length)?;
+        let known = (fields.0.iter()).find(|(it, _)| *it == number && open_groups == 0);
+        match (known, wire_type) {
+            (Some((_, Kind::Varint)), VARINT) | (Some((_, Kind::Bytes)), LENGTH_DELIMITED) => {
+                kept.extend_from_slice(&start[..start.len() - data.len()]);
+            }
+            (Some((_, Kind::Message(inner))), LENGTH_DELIMITED) => {
+                let content = keep_known(content, inner, below)?;
+                encode_varint(key, &mut kept);
+                encode_varint(content.len() as u64, &mut kept);
+                kept.extend(content);
+            }
+            _ => {}
+        }
+    }
+    (open_groups == 0).then_some(kept)
+}
