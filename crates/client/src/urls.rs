@@ -1,7 +1,7 @@
 //! Checks peer URLs before they are sent, because some etcd members panic when they get a URL that they cannot parse.
 //! The rules and error messages are Go's.
 
-use ferrite_net::url::UrlParts;
+use ferrite_net::url::check_peer_url;
 
 /// Checks the peer URLs of a member that is added or changed.
 ///
@@ -11,38 +11,7 @@ pub fn check_peer_urls(urls: &[String]) -> Result<(), String> {
     if urls.is_empty() {
         return Err("no valid URLs given".into());
     }
-    urls.iter().try_for_each(|url| check(url.trim()))
-}
-
-fn check(text: &str) -> Result<(), String> {
-    // Go's errors do not include the fragment.
-    let whole = text.split_once('#').map_or(text, |(url, _)| url);
-    let url = parse(whole).map_err(|why| format!("parse {whole:?}: {why}"))?;
-    url.check_member(text)
-}
-
-fn parse(text: &str) -> Result<UrlParts<'_>, String> {
-    let url = UrlParts::split(text)?;
-    url.check_host(" \"<>\\^`{|}")?;
-    check_escapes(url.host)?;
-    // In `unix:path`, the path is not parsed further.
-    if url.scheme.is_empty() || url.path.starts_with('/') {
-        check_escapes(url.path)?;
-    }
-    Ok(url)
-}
-
-fn check_escapes(text: &str) -> Result<(), String> {
-    let mut rest = text;
-    while let Some(at) = rest.find('%') {
-        let after = &rest.as_bytes()[at + 1..];
-        if after.len() < 2 || !after[..2].iter().all(u8::is_ascii_hexdigit) {
-            let shown: String = rest[at..].chars().take(3).collect();
-            return Err(format!("invalid URL escape {shown:?}"));
-        }
-        rest = &rest[at + 3..];
-    }
-    Ok(())
+    urls.iter().try_for_each(|url| check_peer_url(url))
 }
 
 #[cfg(test)]
@@ -87,6 +56,30 @@ mod tests {
                 "http://a:1/%zz1",
                 "parse \"http://a:1/%zz1\": invalid URL escape \"%zz\"",
             ),
+            (
+                "http://[10.0.0.1]:1",
+                "parse \"http://[10.0.0.1]:1\": invalid IP-literal",
+            ),
+            (
+                "http://[fe80::1%eth0]:1",
+                "parse \"http://[fe80::1%eth0]:1\": invalid URL escape \"%et\"",
+            ),
+            (
+                "http://a%41:1",
+                "parse \"http://a%41:1\": invalid URL escape \"%41\"",
+            ),
+            (
+                "http://u:p w@a:1",
+                "parse \"http://u:p w@a:1\": net/url: invalid userinfo",
+            ),
+            (
+                "http://u:p%zz@a:1",
+                "parse \"http://u:p%zz@a:1\": invalid URL escape \"%zz\"",
+            ),
+            (
+                "http://a:1#%",
+                "parse \"http://a:1#%\": invalid URL escape \"%\"",
+            ),
             ("http://a:1/", "URL must not contain a path: http://a:1/"),
             (
                 "http://a\tb:1",
@@ -108,6 +101,8 @@ mod tests {
             "http://10.0.0.1:2380",
             " HTTPS://etcd-00:2380 ",
             "https://[::1]:2380",
+            "https://[fe80::1%25eth0]:2380",
+            "http://u:p%20w@a:2380",
             "http://a:2380?b#c",
             "unix:///run/etcd",
             "unixs:etcd",

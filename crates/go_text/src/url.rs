@@ -1,5 +1,7 @@
 //! Splits URLs like Go's `net/url`, with its error messages. Callers choose the checks that apply to their URLs.
 
+use std::net::Ipv6Addr;
+
 use crate::address::split_host_port;
 use crate::quote;
 
@@ -100,6 +102,67 @@ impl<'a> UrlParts<'a> {
         };
         Err(format!("URL {broken}: {text}"))
     }
+}
+
+/// Checks a peer URL for a change of the membership. A member of etcd panics if its log has one that fails this check.
+///
+/// # Errors
+/// Why the URL is invalid, in etcd's words.
+pub fn check_peer_url(text: &str) -> Result<(), String> {
+    let text = text.trim();
+    // Go's errors include the fragment only if they are about it.
+    let (whole, fragment) = text.split_once('#').unwrap_or((text, ""));
+    let url = parse_strictly(whole).map_err(|why| format!("parse {whole:?}: {why}"))?;
+    check_escapes(fragment).map_err(|why| format!("parse {text:?}: {why}"))?;
+    url.check_member(text)
+}
+
+fn parse_strictly(text: &str) -> Result<UrlParts<'_>, String> {
+    let url = UrlParts::split(text)?;
+    url.check_host(" \"<>\\^`{|}")?;
+    check_host_text(url.host)?;
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._:~!$&'()*+,;=%@".contains(c);
+    if !url.user.chars().all(is_plain) {
+        return Err("net/url: invalid userinfo".into());
+    }
+    check_escapes(url.user)?;
+    // In `unix:path`, the path is not parsed further.
+    if url.scheme.is_empty() || url.path.starts_with('/') {
+        check_escapes(url.path)?;
+    }
+    Ok(url)
+}
+
+/// Checks that brackets enclose an IPv6 address, with or without a zone, and that no ASCII character but `%` is escaped.
+fn check_host_text(host: &str) -> Result<(), String> {
+    check_escapes(host)?;
+    let mut escapes = (host.match_indices('%')).filter_map(|(at, _)| host.get(at..at + 3));
+    if let Some(escape) = escapes.find(|it| *it < "%80" && *it != "%25") {
+        return Err(format!("invalid URL escape {escape:?}"));
+    }
+    let is_ipv6 = |text: &str| {
+        let with_zone = text.split_once("%25").filter(|(_, zone)| !zone.is_empty());
+        let address = with_zone.map_or(text, |(address, _)| address);
+        address.parse::<Ipv6Addr>().is_ok()
+    };
+    match host.rsplit_once('[') {
+        None => Ok(()),
+        Some(("", rest)) if rest.rsplit_once(']').is_some_and(|(it, _)| is_ipv6(it)) => Ok(()),
+        Some(_) => Err("invalid IP-literal".into()),
+    }
+}
+
+fn check_escapes(text: &str) -> Result<(), String> {
+    let mut rest = text;
+    while let Some(at) = rest.find('%') {
+        let after = &rest.as_bytes()[at + 1..];
+        if after.len() < 2 || !after[..2].iter().all(u8::is_ascii_hexdigit) {
+            let shown: String = rest[at..].chars().take(3).collect();
+            return Err(format!("invalid URL escape {shown:?}"));
+        }
+        rest = &rest[at + 3..];
+    }
+    Ok(())
 }
 
 /// Splits a gRPC target or a similar address into its scheme, as written, and the rest. Unlike in a URL, the scheme is

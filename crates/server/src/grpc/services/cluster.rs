@@ -4,6 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use ferrite_membership::{Member as ClusterMember, member_id};
+use ferrite_net::url::check_peer_url;
 use ferrite_node::{Error, Node};
 use ferrite_peer::Purpose;
 use ferrite_proto::MemberId;
@@ -29,10 +30,16 @@ pub struct ClusterService {
 
 /// Parses and sorts the peer URLs of a request.
 fn peer_urls(given: &[String]) -> Result<Vec<String>, Status> {
-    match parse_url_list(given.iter().map(String::as_str)) {
-        Ok(urls) if !urls.is_empty() => Ok(urls.iter().map(ToString::to_string).collect()),
-        _ => Err(status::bad_urls()),
-    }
+    let urls = parse_url_list(given.iter().map(String::as_str)).map_err(|_| status::bad_urls())?;
+    let urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
+    are_valid(&urls)
+        .then_some(urls)
+        .ok_or_else(status::bad_urls)
+}
+
+/// Whether a member of etcd can apply a change with these peer URLs.
+fn are_valid(urls: &[String]) -> bool {
+    !urls.is_empty() && urls.iter().all(|url| check_peer_url(url).is_ok())
 }
 
 fn unix_seconds() -> i64 {
@@ -170,6 +177,13 @@ impl Cluster for ClusterService {
         self.member.admit(request.metadata(), false)?;
         self.member.require_admin(&Caller::of(&request)).await?;
         let request = request.into_inner();
+        if !are_valid(&request.peer_urls) {
+            let cluster = self.member.node.published().cluster();
+            return Err(match cluster.member(MemberId(request.id)) {
+                Some(_) => status::bad_urls(),
+                None => refused(&membership(ferrite_membership::Error::IdNotFound)),
+            });
+        }
         let members = self
             .member
             .node

@@ -441,13 +441,21 @@ async fn updated(kind: ServerKind) {
     };
     let id = listed(&client).await[0].id;
     let urls = ["no URL at all", ":::", "ftp://x"];
-    let members = update(id, &urls)
-        .await
-        .expect("syntax is the client's duty");
-    assert_eq!(members[0].peer_urls, urls, "{kind:?}");
-    assert_eq!(listed(&client).await, members, "{kind:?}");
+    if kind == ServerKind::Ferrite {
+        let refusal = "etcdserver: given member URLs are invalid";
+        for urls in [&urls[..], &[], &["http://[127.0.0.1]:1"]] {
+            assert_eq!(update(id, urls).await, Err(refusal.to_owned()), "{urls:?}");
+        }
+        let request = requests::add_learner("http://[127.0.0.1]:1");
+        let added = client.cluster().member_add(request).await;
+        assert_eq!(error_text(&added.expect_err("an invalid URL")), refusal);
+    } else {
+        let members = update(id, &urls).await.expect("etcd checks no syntax");
+        assert_eq!(members[0].peer_urls, urls);
+    }
     let own = cluster.member(0).peer_url().to_owned();
-    update(id, &[&own]).await.expect("the old one again");
+    let members = update(id, &[&own]).await.expect("the old one again");
+    assert_eq!(listed(&client).await, members, "{kind:?}");
     let unknown = update(404, &["http://127.0.0.1:1"]).await;
     assert_eq!(
         unknown,
@@ -490,40 +498,42 @@ async fn updated(kind: ServerKind) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ETCD_ORACLE_DIR"]
-async fn member_update_accepts_invalid_urls_and_returns_no_revision() {
+async fn member_update_returns_no_revision_and_only_etcd_accepts_invalid_urls() {
     let _turn = beside_others().await;
     updated(ServerKind::Ferrite).await;
     updated(ServerKind::Etcd).await;
 }
 
-/// When a member gets an invalid peer URL, the other members of an etcd cluster end at once. Ferrite's continue,
-/// and reach the member again after the URL is corrected.
+/// When a member of etcd takes an invalid peer URL for itself, the other members of an etcd cluster end at once. Ferrite's
+/// continue, and reach the member again after the URL is corrected.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn an_invalid_peer_url_affects_only_its_member() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .election_ms(STABLE_ELECTION_MS)
-        .members(3)
+        .kinds(&[ServerKind::Ferrite, ServerKind::Ferrite, ServerKind::Etcd])
         .start()
         .await;
-    let leader = cluster.leader().await;
+    let (leader, concerned) = (0, 2);
+    cluster.move_leader(leader).await;
     let client = cluster.client(leader);
-    let concerned = (leader + 1) % 3;
     let id = id_of(&cluster, leader, concerned).await.expect("a member");
-    let update = async |url: &str| {
+    let update = async |at: usize, url: &str| {
         let peer_urls = Vec::from([url.to_owned()]);
         let request = pb::MemberUpdateRequest { id, peer_urls };
-        client
+        cluster
+            .client(at)
             .cluster()
             .member_update(request)
             .await
             .expect("an update");
     };
-    update("no URL at all").await;
+    update(concerned, "no URL at all").await;
     for n in 0..20 {
         put(&client, &format!("k{n}"), "v").await;
     }
-    update(cluster.member(concerned).peer_url()).await;
+    update(leader, cluster.member(concerned).peer_url()).await;
     cluster.wait_healthy().await;
     cluster.hash_kv_all(0).await;
 }
