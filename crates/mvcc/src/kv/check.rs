@@ -81,6 +81,7 @@ pub fn check_txn(txn: &TxnRequest, max_txn_ops: usize) -> Result<(), RequestErro
     for branch in [&txn.success, &txn.failure] {
         if can_write_twice(branch) {
             writes(branch)?;
+            check_open_deletes(branch, None)?;
         }
     }
     Ok(())
@@ -93,6 +94,38 @@ fn can_write_twice(branch: &[RequestOp]) -> bool {
         [op] => matches!(op.request, Some(Request::RequestTxn(_))),
         _ => true,
     }
+}
+
+/// Refuses a put that keeps the value or the lease of a key which an earlier delete without an upper bound covers. [`writes`]
+/// misses such a delete, as etcd does, and each member of etcd then panics at the put.
+///
+/// `deleted_from` is the first key that such deletes cover before these operations. Returns that key after them.
+fn check_open_deletes<'a>(
+    ops: &'a [RequestOp],
+    mut deleted_from: Option<&'a [u8]>,
+) -> Result<Option<&'a [u8]>, RequestError> {
+    let first = |keys: [Option<&'a [u8]>; 2]| keys.into_iter().flatten().min();
+    for op in ops {
+        match &op.request {
+            Some(Request::RequestDeleteRange(delete)) if delete.range_end[..] == [0] => {
+                deleted_from = first([deleted_from, Some(&delete.key)]);
+            }
+            Some(Request::RequestPut(put))
+                if (put.ignore_value || put.ignore_lease)
+                    && deleted_from.is_some_and(|from| from <= &put.key[..]) =>
+            {
+                return Err(RequestError::DuplicateKey);
+            }
+            Some(Request::RequestTxn(txn)) => {
+                deleted_from = first([
+                    check_open_deletes(&txn.success, deleted_from)?,
+                    check_open_deletes(&txn.failure, deleted_from)?,
+                ]);
+            }
+            _ => {}
+        }
+    }
+    Ok(deleted_from)
 }
 
 fn check_level(txn: &TxnRequest, max_ops: usize) -> Result<(), RequestError> {

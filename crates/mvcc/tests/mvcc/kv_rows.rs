@@ -227,6 +227,37 @@ fn kv19_duplicate_keys_in_a_transaction_are_refused() {
 }
 
 #[test]
+fn a_put_that_keeps_a_part_of_a_key_is_refused_after_an_open_delete_of_that_key() {
+    for (ignore_value, ignore_lease) in [(true, false), (false, true)] {
+        let keep = |key| {
+            op(Request::RequestPut(PutRequest {
+                ignore_value,
+                ignore_lease,
+                ..put(key, "")
+            }))
+        };
+        let delete = || delete_op("b", "\0");
+        for (ops, wanted) in [
+            (vec![delete(), keep("b")], Err(DuplicateKey)),
+            (
+                vec![
+                    txn_op(vec![], vec![delete()]),
+                    txn_op(vec![keep("c")], vec![]),
+                ],
+                Err(DuplicateKey),
+            ),
+            (vec![delete(), keep("a")], Ok(())),
+            (vec![delete(), put_op("b")], Ok(())),
+            (vec![keep("b"), delete()], Ok(())),
+            (vec![txn_op(vec![delete()], vec![keep("b")])], Ok(())),
+        ] {
+            let request = txn(ops, vec![]);
+            assert_eq!(kv::check_txn(&request, 128), wanted, "{request:?}");
+        }
+    }
+}
+
+#[test]
 fn kv03_04_05_06_39_ranges_are_limited_filtered_and_sorted() {
     let m = member(); // a: mod 7, create 2, version 2; b: 3; c: 4
     let all = range("\0", "\0");
