@@ -62,9 +62,14 @@ impl Alarms {
 
     /// The alarms of one kind; of all kinds for `None`.
     pub fn list(&self, kind: AlarmType) -> Vec<AlarmMember> {
+        self.list_by_number(kind as i32)
+    }
+
+    /// etcd also stores and lists kinds that have no name.
+    fn list_by_number(&self, kind: i32) -> Vec<AlarmMember> {
         self.raised
             .iter()
-            .filter(|alarm| kind == AlarmType::None || alarm.kind == kind as i32)
+            .filter(|alarm| kind == AlarmType::None as i32 || alarm.kind == kind)
             .map(|alarm| alarm.to_proto())
             .collect()
     }
@@ -76,9 +81,9 @@ impl Alarms {
             member: MemberId(request.member_id),
         };
         match request.action() {
-            AlarmAction::Get => self.list(request.alarm()),
+            AlarmAction::Get => self.list_by_number(request.alarm),
             AlarmAction::Activate => {
-                if request.alarm() == AlarmType::None {
+                if request.alarm == AlarmType::None as i32 {
                     return Vec::new();
                 }
                 if self.raised.insert(alarm) {

@@ -3,6 +3,7 @@
 use ferrite_client::{Client, Code, pb};
 use ferrite_proto::authpb::{Permission, permission::Type};
 use ferrite_testkit::{Cluster, Random, ServerKind, calls, requests};
+use pb::alarm_request::AlarmAction;
 use pb::request_op::Request as Op;
 
 use super::auth::{CHEAP, add_role, add_user, count, grant_role, login, permit, switch_on};
@@ -145,4 +146,23 @@ async fn a_field_with_the_wrong_wire_type_that_etcd_takes_ends_no_member() {
     let value = calls::get(&cluster.client(1), "k").await;
     assert_eq!(value.as_deref(), Some("v"));
     cluster.hash_kv_all(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn etcd_and_ferrite_store_an_alarm_of_an_unknown_kind() {
+    let _turn = beside_others().await;
+    let cluster = etcd_and_ferrite().await;
+    let alarms = async |member: usize, action: AlarmAction, kind: i32| {
+        let (client, request) = (cluster.client(member), requests::alarm(action, 1, kind));
+        let response = client.maintenance().alarm(request).await;
+        response.expect("a response").into_inner().alarms.len()
+    };
+    assert_eq!(alarms(1, AlarmAction::Activate, 7).await, 1);
+    for member in [0, 1] {
+        for (kind, count) in [(0, 1), (7, 1), (8, 0)] {
+            let listed = alarms(member, AlarmAction::Get, kind).await;
+            assert_eq!(listed, count, "member {member}, kind {kind}");
+        }
+    }
 }
