@@ -91,6 +91,11 @@ impl Budget {
         self.bytes(Share::Changes) / 2
     }
 
+    /// Values that one transaction may keep with `ignore_value`. The apply stage copies them at once, and so does their commit.
+    pub fn kept_bytes(self) -> usize {
+        self.bytes(Share::Requests) / 2
+    }
+
     /// Changes in one commit. The buffer fills with the next ones meanwhile, and larger commits gain nothing.
     pub fn batch_bytes(self) -> usize {
         (self.buffer_bytes() / 2).min(8 << 20)

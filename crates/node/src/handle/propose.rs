@@ -11,6 +11,7 @@ use prost::Message as _;
 
 use super::Node;
 use crate::admission::checks;
+use crate::admission::limits::Demand;
 use crate::admission::queue::{self, ConnectionId, Ending};
 use crate::channel::mailbox;
 use crate::error::Error;
@@ -151,13 +152,22 @@ impl Node {
         let id = self.next_id();
         request.header.get_or_insert_default().id = id;
         let length = request.encoded_len();
-        if !checks::fits_entry(&self.0.config, length) {
+        if !checks::fits_entry(&self.0.config, length) || self.keeps_too_much(request) {
             return Err(Error::TooLarge);
         }
         let mut data = Vec::with_capacity(length);
         request.encode_raw(&mut data);
         let data = Bytes::from(data);
         Ok(Proposal { id, data })
+    }
+
+    /// Whether a transaction would copy more values than fit into the memory.
+    fn keeps_too_much(&self, request: &InternalRaftRequest) -> bool {
+        let config = &self.0.config;
+        let limit = config.budget().kept_bytes().max(config.max_request_bytes);
+        request.txn.as_ref().is_some_and(|txn| {
+            usize::try_from(Demand::Txn(txn).kept_bytes(self.store())).is_ok_and(|it| it > limit)
+        })
     }
 
     /// Submits the input at once, so that the future does not hold it. The future waits for the result.

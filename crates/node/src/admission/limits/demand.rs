@@ -65,6 +65,11 @@ impl<'a> Demand<'a> {
         }
     }
 
+    /// Returns the bytes of the values that the puts keep, and so write again without carrying them.
+    pub(crate) fn kept_bytes(self, store: &Store) -> i64 {
+        self.sum_puts(&[], &|put| written_by(store, put) - sent_by(put))
+    }
+
     /// Sums `measure` over the puts under the prefix. Which branch of a transaction runs is not known before it is
     /// applied, so the larger one counts.
     pub(super) fn sum_puts(self, prefix: &[u8], measure: &impl Fn(&PutRequest) -> i64) -> i64 {

@@ -341,3 +341,27 @@ async fn maximum_size_transactions_and_values_stay_within_the_memory_limit() {
     // Sixty megabytes were written, and the newest log entries stay in memory.
     beside.stop("requests at their limits", 256 * MIB).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_that_keeps_more_values_than_fit_into_the_memory_is_refused() {
+    let _turn = beside_others().await;
+    // 9/64 of this limit are 9 MiB.
+    let builder = Cluster::builder().extra_args(&["--memory-limit-bytes=67108864"]);
+    let cluster = builder.start().await;
+    let client = patient(&cluster);
+    let mut keeping = Vec::new();
+    for number in 0..7 {
+        let key = format!("k{number}");
+        crate::put(&client, &key, &"v".repeat(1_500_000)).await;
+        keeping.push(requests::op(pb::request_op::Request::RequestPut(
+            pb::PutRequest {
+                ignore_value: true,
+                ..requests::put(key, "")
+            },
+        )));
+    }
+    let refusal = txn(&client, keeping.clone()).await.expect_err("10 MiB");
+    assert_eq!(refusal.message(), "etcdserver: request is too large");
+    keeping.pop();
+    txn(&client, keeping).await.expect("less than 9 MiB");
+}
