@@ -313,10 +313,9 @@ impl<S: Storage> RawNode<S> {
     }
 
     /// Commits the changes of the membership up to an entry that another member has applied, if the log holds that entry.
-    /// A leader commits only by its own count. This member then enters `senders_term`, because a leader of an earlier term may
-    /// lack that entry.
-    pub fn learn_commit(&mut self, (term, index): (Term, LogIndex), senders_term: Term) {
-        self.raft.learn_commit((term, index), senders_term);
+    /// A leader commits only by its own count.
+    pub fn learn_commit(&mut self, (term, index): (Term, LogIndex)) {
+        self.raft.learn_commit((term, index));
     }
 
     /// Forgets the vote and the acknowledgements of another member, because a different process has taken its ID.

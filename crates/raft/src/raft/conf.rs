@@ -44,7 +44,7 @@ impl<S: Storage> Raft<S> {
         Ok(self.trk.conf_state())
     }
 
-    pub(crate) fn learn_commit(&mut self, (term, index): (Term, LogIndex), senders_term: Term) {
+    pub(crate) fn learn_commit(&mut self, (term, index): (Term, LogIndex)) {
         if self.state != StateRole::Leader
             && index > self.log.committed
             && self.log.term(index) == Ok(term)
@@ -54,9 +54,6 @@ impl<S: Storage> Raft<S> {
             && let Some(last) = changes.into_iter().rfind(|it| *it <= index)
         {
             self.log.committed = last;
-            if senders_term > self.term {
-                self.become_follower(senders_term, NONE);
-            }
         }
     }
 

@@ -57,15 +57,11 @@ impl<S: Storage> Raft<S> {
             index: m.index,
         };
         if m.index < self.log.committed {
-            // An old message. The leader's log contains every committed entry, so the logs match.
+            // An old message. The log of a leader that can still commit contains every committed entry, so the logs match.
             match self.log.check_committed(prev, &m.entries) {
-                // A deposed leader can send a database that its successor has advanced, and under its old term. The entries that it
-                // has not committed itself prove nothing against that snapshot.
-                Err(Error::CommittedConflict { index, .. })
-                    if index + 1 == self.log.first_index() && m.commit < index =>
-                {
-                    return Ok(());
-                }
+                // This member can know a commit of a later term than its own: from a snapshot, or from `learn_commit`. So an entry
+                // that the sender has not committed proves nothing, because the sender may be deposed.
+                Err(Error::CommittedConflict { index, .. }) if m.commit < index => return Ok(()),
                 outcome => outcome?,
             }
             answer.index = self.log.committed;

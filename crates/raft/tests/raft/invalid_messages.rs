@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use ferrite_fixtures::{self as fixtures, voters};
 use ferrite_proto::raftpb::MessageType::*;
-use ferrite_proto::raftpb::{ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata};
+use ferrite_proto::raftpb::{
+    ConfState, Entry, EntryType, Message, MessageType, Snapshot, SnapshotMetadata,
+};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::{
     Config, Error, LOCAL_APPEND_THREAD, MemStorage, RawNode, Storage, decode_conf_change,
@@ -160,6 +162,28 @@ fn an_append_contradicts_a_snapshot_only_if_its_sender_has_committed_the_entry()
     assert_eq!(work(&mut raw), []);
     late.commit = LogIndex(9);
     assert!(raw.step(late).is_err_and(|error| error.is_log_fault()));
+}
+
+/// A leader of term 3 has committed the change of term 1 at index 6. The leader of term 2 has not heard of either.
+#[test]
+fn a_deposed_leader_does_not_contradict_a_commit_that_the_member_has_learnt() {
+    let mut raw = member(Config::default());
+    let mut change = entry(6, 1);
+    change.entry_type = EntryType::EntryConfChange as i32;
+    let mut append = message(MsgApp, 1);
+    (append.index, append.log_term, append.entries) = (LogIndex(5), Term(1), vec![change]);
+    raw.step(append.clone()).unwrap();
+    work(&mut raw);
+    raw.learn_commit((Term(1), LogIndex(6)));
+    assert_eq!(raw.basic_status().hard_state.commit, LogIndex(6));
+
+    (append.term, append.entries) = (Term(2), vec![entry(6, 2)]);
+    append.commit = LogIndex(5);
+    raw.step(append.clone()).unwrap();
+    assert_eq!(work(&mut raw), []);
+    assert_eq!(raw.entry_term(LogIndex(6)), Ok(Term(1)));
+    append.commit = LogIndex(6);
+    assert!(raw.step(append).is_err_and(|error| error.is_log_fault()));
 }
 
 #[test]

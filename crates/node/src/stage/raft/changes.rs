@@ -36,18 +36,10 @@ fn is_of_election(message: &Message) -> bool {
         )
 }
 
-/// Returns the committed entry that a message of an election names, and a term that is not below its sender's.
-pub(super) fn change_named_in(message: &Message) -> Option<((Term, LogIndex), Term)> {
-    let entry = message
-        .entries
-        .first()
-        .filter(|_| is_of_election(message))?;
-    // A pre-vote asks for the term after the sender's.
-    let ahead = u64::from(message.msg_type() == MessageType::MsgPreVote);
-    Some((
-        (entry.term, entry.index),
-        message.term.saturating_sub(ahead),
-    ))
+/// Returns the committed entry that a message of an election names.
+pub(super) fn change_named_in(message: &Message) -> Option<(Term, LogIndex)> {
+    let entry = message.entries.first()?;
+    is_of_election(message).then_some((entry.term, entry.index))
 }
 
 /// The membership changes in the log.

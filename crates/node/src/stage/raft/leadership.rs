@@ -172,8 +172,8 @@ impl<R> RaftStage<R> {
     }
 
     pub(super) fn tick_leadership(&mut self) {
-        if let Some((term, index)) = self.gate.committed() {
-            self.raw.learn_commit((term, index), term);
+        if let Some(entry) = self.gate.committed() {
+            self.raw.learn_commit(entry);
         }
         // A witness does not acknowledge the removal of the leader.
         if !self.witnesses.ids.is_empty()

@@ -489,7 +489,7 @@ impl<R> RaftStage<R> {
                 ));
             }
             Input::Peer(message) if wire::is_commit_notice(&message) => {
-                (self.raw).learn_commit((message.log_term, message.index), message.log_term)
+                self.raw.learn_commit((message.log_term, message.index))
             }
             Input::Peer(message) => {
                 self.note_database(&message);
@@ -598,8 +598,8 @@ impl<R> RaftStage<R> {
             effects
                 .rejected_messages
                 .push(format!("{} from {from:x}: {error}", kind.as_str_name()));
-        } else if let Some((entry, senders_term)) = named.filter(|_| !self.knows_leader()) {
-            self.raw.learn_commit(entry, senders_term);
+        } else if let Some(entry) = named.filter(|_| !self.knows_leader()) {
+            self.raw.learn_commit(entry);
         }
     }
 
