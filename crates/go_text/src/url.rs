@@ -1,6 +1,6 @@
 //! Splits URLs like Go's `net/url`, with its error messages. Callers choose the checks that apply to their URLs.
 
-use std::net::Ipv6Addr;
+use core::net::Ipv6Addr;
 
 use crate::address::split_host_port;
 use crate::quote;
