@@ -366,13 +366,11 @@ async fn stop_member(
     tracing::info!(name, "data-dir" = %folder, "advertise-peer-urls" = ?peer_urls, "advertise-client-urls" = ?client_urls, "closed etcd server");
 }
 
-/// Waits for open writes and for connections with traffic, while there is a leader. A client repeats a read that is cut off, but not a write.
+/// Waits for open writes and for connections with traffic, also during an election. A client repeats a read that is cut off, but not a write.
 async fn finish_writes(node: &Node, unfinished: &Arc<()>) {
     let config = node.config();
     let finished = async {
-        while Arc::weak_count(unfinished) > 0
-            && node.status().leader() != ferrite_proto::MemberId::NONE
-        {
+        while Arc::weak_count(unfinished) > 0 {
             tokio::time::sleep(config.tick / 10).await;
         }
     };

@@ -421,10 +421,29 @@ async fn streams_on_a_connection_are_limited() {
 async fn a_stop_waits_for_a_write_that_is_still_being_sent() {
     let _turn = beside_others().await;
     let cluster = one(&[]).await;
+    assert_eq!(slow_put_during_a_stop(&cluster, KEY_A).await, "0");
+}
+
+/// Each transfer of the leadership has a moment without a leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stop_also_waits_for_a_write_while_there_is_no_leader() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().members(2).start().await;
+    cluster.member(1).kill9();
+    let client = cluster.client(0);
+    wait_until("there is no leader", async || {
+        calls::status(&client).await.leader == 0
+    })
+    .await;
+    // A put without a key is refused with `InvalidArgument`, which needs no leader.
+    assert_eq!(slow_put_during_a_stop(&cluster, &[]).await, "3");
+}
+
+/// Stops the first member while this put is on its way. Returns the status of the response.
+async fn slow_put_during_a_stop(cluster: &Cluster, put: &[u8]) -> String {
     let member = cluster.member(0);
     let mut wire = Wire::open(member.endpoint()).await;
-    wire.begin(1, &call(RANGE, &[]), &message(false, KEY_A))
-        .await;
+    wire.begin(1, &call(RANGE, &[]), &message(false, &[])).await;
     wire.answer(1).await;
     let upload = async {
         wire.next_of(GOAWAY).await.expect("the member stops");
@@ -442,12 +461,12 @@ async fn a_stop_waits_for_a_write_that_is_still_being_sent() {
             wire::DATA,
             wire::END_STREAM,
             3,
-            &message(false, KEY_A),
+            &message(false, put),
         ))
         .await;
-        assert_eq!(wire.answer(3).await.0["grpc-status"], "0");
+        wire.answer(3).await.0["grpc-status"].clone()
     };
-    tokio::join!(member.terminate(), upload);
+    tokio::join!(member.terminate(), upload).1
 }
 
 fn ping() -> Vec<u8> {
