@@ -30,7 +30,7 @@ use crate::headers::{self, CLUSTER_ID, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_V
 use crate::peer::{Rejected, check_receiver, receive};
 use crate::shared_task::SharedTask;
 use crate::snapshot_fetch::FETCH_PATH;
-use crate::snapshot_recv::{Saver, wait_for_installation};
+use crate::snapshot_recv::Saver;
 use crate::stats::{Inflight, add};
 use crate::stream_out::StreamBody;
 use crate::stream_slot::StreamKind;
@@ -629,11 +629,11 @@ impl Server {
             }
             return Ok((bytes, None));
         }
-        if !wait_for_installation(&*core.handler, limit).await {
-            return Err("this member has not installed the previous snapshot".to_owned());
-        }
+        let room = &self.transport.shared.database_room;
+        let permit = (room.wait(&*core.handler, limit).await)
+            .ok_or("this member has not installed the previous snapshot")?;
         let dir = core.config.snap_dir.clone();
-        let mut saver = Saver::start(dir, index, core.handler.check_snapshot(msg));
+        let mut saver = Saver::start(dir, index, core.handler.check_snapshot(msg), permit);
         let mut chunk = first;
         loop {
             if !chunk.is_empty() && !saver.write(chunk).await {

@@ -3,12 +3,13 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use ferrite_proto::LogIndex;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::config::{Handler, SnapshotCheck};
 
@@ -17,6 +18,9 @@ const CHUNKS: usize = 4;
 
 /// A sync begins whenever this many more bytes are written. A log on the same disk then never waits for gigabytes.
 const SYNC_BYTES: u64 = 32 << 20;
+
+/// Most databases that are written at once. With two, the slow transfer of a deposed leader does not hold up that of its successor.
+const SAVERS_MAX: usize = 2;
 
 /// The pause between two looks at an installation that a transfer waits for.
 const INSTALLATION_POLL: Duration = Duration::from_millis(50);
@@ -28,16 +32,33 @@ pub(crate) fn file_name(index: LogIndex) -> String {
     format!("{index:016x}.snap.db")
 }
 
-/// Waits until the member has installed the databases that raft has accepted. Returns `false` if that takes longer than `limit`.
-///
-/// A member whose log or database file hangs installs none. Without this wait, it would fill its disk with later ones.
-pub(crate) async fn wait_for_installation(handler: &dyn Handler, limit: Duration) -> bool {
-    let installed = async {
-        while handler.is_installing() {
-            tokio::time::sleep(INSTALLATION_POLL).await;
-        }
-    };
-    tokio::time::timeout(limit, installed).await.is_ok()
+/// Limits the received databases on the disk. A member whose disk hangs, as a whole or in one file, would otherwise fill it with
+/// the leader's repetitions.
+pub(crate) struct Room(Arc<Semaphore>);
+
+impl Default for Room {
+    fn default() -> Self {
+        Room(Arc::new(Semaphore::new(SAVERS_MAX)))
+    }
+}
+
+impl Room {
+    /// Waits until another [`Saver`] may start, and the member has installed the databases that raft has accepted. Returns `None`
+    /// if that takes longer than `limit`.
+    pub(crate) async fn wait(
+        &self,
+        handler: &dyn Handler,
+        limit: Duration,
+    ) -> Option<OwnedSemaphorePermit> {
+        let permit = async {
+            let permit = Arc::clone(&self.0).acquire_owned().await.ok();
+            while handler.is_installing() {
+                tokio::time::sleep(INSTALLATION_POLL).await;
+            }
+            permit
+        };
+        tokio::time::timeout(limit, permit).await.ok().flatten()
+    }
 }
 
 /// A file that is being written. It is removed if dropped before [`Temporary::keep_as`].
@@ -118,12 +139,18 @@ pub(crate) struct Saver {
 }
 
 impl Saver {
-    /// Starts the thread.
-    pub(crate) fn start(dir: PathBuf, index: LogIndex, check: Box<dyn SnapshotCheck>) -> Saver {
+    /// Starts the thread. It keeps the permit until it ends, which a hanging disk can delay beyond the end of the transfer.
+    pub(crate) fn start(
+        dir: PathBuf,
+        index: LogIndex,
+        check: Box<dyn SnapshotCheck>,
+        permit: OwnedSemaphorePermit,
+    ) -> Saver {
         let (chunks, rx) = mpsc::channel(CHUNKS);
         let (tx, done) = oneshot::channel();
         tokio::task::spawn_blocking(move || {
             let result = save(&dir, &file_name(index), rx, check);
+            drop(permit);
             // The receiver is gone if the transfer was aborted.
             let _ = tx.send(result);
         });
@@ -185,6 +212,8 @@ fn save(
             }
             Some(None) => break,
             None => {
+                // A hanging sync keeps the space of the file, so it must keep the permit too.
+                finish_sync(syncing)?;
                 return Err(io::Error::new(
                     io::ErrorKind::UnexpectedEof,
                     "unexpected EOF",

@@ -291,6 +291,34 @@ async fn concurrent_snapshots_are_delivered_one_at_a_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_member_whose_disk_hangs_writes_at_most_two_databases() {
+    let follower = Member::start(9).await;
+    *follower.node.look.lock() = Duration::from_secs(60);
+    let senders = tokio::join!(Member::start(1), Member::start(2), Member::start(3));
+    let senders = <[Member; 3]>::from(senders);
+    for sender in &senders {
+        sender.knows(&follower);
+        *sender.node.source.lock() = Some((database(1_000), 1_000));
+        send_snapshot(sender, follower.id, LogIndex(sender.id.0));
+    }
+    let reports = || {
+        Vec::from_iter(
+            senders
+                .iter()
+                .flat_map(|it| it.node.snapshots.lock().clone()),
+        )
+    };
+    eventually("a refusal", || !reports().is_empty()).await;
+    assert_eq!(reports(), [(follower.id, false)]);
+    assert_eq!(files(&follower).len(), 2);
+
+    // A further check in progress ends the one that waits.
+    follower.node.looking.fetch_add(1, Ordering::SeqCst);
+    eventually("both are saved", || reports().len() == 3).await;
+    assert_eq!(follower.node.of_type(MessageType::MsgSnap).len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failed_request_does_not_leave_a_connected_member_inactive() {
     record_logs();
     let (a, b) = Member::connected_pair(0xf1, 0xf2).await;
