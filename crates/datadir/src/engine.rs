@@ -309,7 +309,8 @@ impl Engine {
         })?;
         failpoint("afterCommit");
         if let Some(checksums) = self.db.begin_read()?.checksums() {
-            self.update_index(|index| index.committed(checksums));
+            let is_damaged = self.db.damaged_pages() > 0;
+            self.update_index(|index| index.committed(checksums, is_damaged));
             self.sync_index_if_damaged();
         }
         Ok(stats)

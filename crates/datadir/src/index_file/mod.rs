@@ -148,11 +148,13 @@ impl IndexFile {
     pub(super) fn replace_pages(&mut self, checksums: &Checksums) -> io::Result<()> {
         self.out.frame(NEW_PAGES)?;
         self.out.pages(checksums.iter())?;
-        self.committed(checksums)
+        self.committed(checksums, false)
     }
 
     /// Records that the appended commit is durable, and advances the rewrite in proportion to it.
-    pub(super) fn committed(&mut self, checksums: &Checksums) -> io::Result<()> {
+    ///
+    /// While the database `is_damaged`, this file could not be built again. So only a synced rewrite replaces it.
+    pub(super) fn committed(&mut self, checksums: &Checksums, is_damaged: bool) -> io::Result<()> {
         let length = self.out.position.offset;
         let appended = length - self.last_commit.1;
         self.last_commit = (checksums.stamp(), length);
@@ -176,6 +178,9 @@ impl IndexFile {
         if !rewrite.step(self.out.section(length), budget)? {
             self.rewrite = Some(rewrite);
             return Ok(());
+        }
+        if is_damaged {
+            rewrite.out.section(0).file.sync()?;
         }
         fs.rename(&self.location.rewrite_path(), path)?;
         self.out = rewrite.out;

@@ -180,7 +180,7 @@ fn rewrites_keep_the_file_small_and_every_commit_readable() {
         expected.insert(main);
         let deleted = expected.take(&(main - 30));
         commit(&mut index.out, &mut pages, &[main], deleted.as_slice());
-        index.committed(&pages).expect("a commit");
+        index.committed(&pages, false).expect("a commit");
         if main % 7 == 0 {
             pages = Checksums::default();
             pages.set(main.cast_unsigned(), 1);
@@ -204,7 +204,7 @@ fn the_file_stays_small_although_it_is_opened_again_and_again() {
     let mut index = resume(&location, commit(&mut out, &mut pages, &[1], &[]));
     for main in 2..1_500 {
         commit(&mut index.out, &mut pages, &[main], &[main - 1]);
-        index.committed(&pages).expect("a commit");
+        index.committed(&pages, false).expect("a commit");
         if main % 20 == 0 {
             index = resume(&location, pages.stamp());
         }
