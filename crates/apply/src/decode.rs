@@ -183,7 +183,9 @@ mod tests {
         let lease_as_fixed_32 = [vec![0x1d], vec![1; 4]].concat();
         let key_in_deep_groups = [vec![0x7b; 500], field(1, b"other"), vec![0x7c; 500]].concat();
         let lease_as_bytes = field(3, b"1");
+        let overflowing_varint = [vec![0x78], vec![0xff; 9], vec![2]].concat();
         for ignored in [
+            overflowing_varint,
             key_as_varint,
             lease_as_fixed_64,
             lease_as_fixed_32,

@@ -3,7 +3,7 @@
 //! etcd keeps the fields of a request that it does not know, and proposes them with the request. For etcd 3.7, a field with the
 //! wrong wire type is such a field. prost refuses it, and also unknown groups that are nested deeply.
 
-use prost::encoding::{decode_varint, encode_varint};
+use prost::encoding::encode_varint;
 
 /// The fields of a message by their numbers.
 struct Fields(&'static [(u64, Kind)]);
@@ -37,12 +37,12 @@ fn keep_known(mut data: &[u8], fields: &Fields, depth: usize) -> Option<Vec<u8>>
     let mut open_groups = 0_usize;
     while !data.is_empty() {
         let start = data;
-        let key = decode_varint(&mut data).ok()?;
+        let key = take_varint(&mut data)?;
         let (number, wire_type) = (key >> 3, key & 7);
         let length = match wire_type {
-            VARINT => decode_varint(&mut data).map(|_| 0).ok()?,
+            VARINT => take_varint(&mut data).map(|_| 0)?,
             FIXED_64 => 8,
-            LENGTH_DELIMITED => usize::try_from(decode_varint(&mut data).ok()?).ok()?,
+            LENGTH_DELIMITED => usize::try_from(take_varint(&mut data)?).ok()?,
             START_GROUP => {
                 open_groups += 1;
                 0
@@ -70,4 +70,17 @@ fn keep_known(mut data: &[u8], fields: &Fields, depth: usize) -> Option<Vec<u8>>
         }
     }
     (open_groups == 0).then_some(kept)
+}
+
+/// Reads a varint of up to ten bytes. Like etcd up to 3.6, and unlike prost, it ignores the bits beyond the 64th.
+fn take_varint(data: &mut &[u8]) -> Option<u64> {
+    let mut value = 0;
+    for shift in (0..64).step_by(7) {
+        let byte = *data.split_off_first()?;
+        value |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(value);
+        }
+    }
+    None
 }

@@ -8,7 +8,7 @@ use ferrite_mvcc::schema::Bucket;
 use ferrite_mvcc::{Backend, ReadError};
 use ferrite_proto::authpb::{self, Permission, UserAddOptions, permission::Type};
 use ferrite_proto::etcdserverpb as pb;
-use prost::Message;
+use prost::{DecodeError, Message};
 use sha1::{Digest, Sha1};
 
 use crate::key_ranges::is_valid_grant;
@@ -73,8 +73,11 @@ impl Store {
             })?),
         };
         let enabled = backend.get(Bucket::Auth, ENABLED_KEY)?.as_deref() == Some(&[1]);
-        let roles: BTreeMap<String, authpb::Role> = records(backend, Bucket::AuthRoles)?;
-        let records: BTreeMap<String, authpb::User> = records(backend, Bucket::AuthUsers)?;
+        // Copy each record, because it would otherwise keep a page of the file in memory.
+        let roles = records(backend, Bucket::AuthRoles, |it| {
+            authpb::Role::decode(copied(it))
+        })?;
+        let records = records(backend, Bucket::AuthUsers, authpb::User::decode_stored)?;
         let users = records
             .into_iter()
             .map(|(name, record)| (name, Arc::new(User::new(record, &roles))))
@@ -481,15 +484,15 @@ impl Store {
 }
 
 /// Reads all records of a bucket by name.
-fn records<T: Message + Default>(
+fn records<T>(
     backend: &Backend,
     bucket: Bucket,
+    decode: impl Fn(&[u8]) -> Result<T, DecodeError>,
 ) -> Result<BTreeMap<String, T>, ReadError> {
     let mut found = BTreeMap::new();
     backend.view().decode_all(bucket, |key, value| {
         let name = std::str::from_utf8(key)?;
-        // Copy the record, because it would otherwise keep a page of the file in memory.
-        found.insert(name.to_owned(), T::decode(copied(value))?);
+        found.insert(name.to_owned(), decode(value)?);
         Ok(())
     })?;
     Ok(found)

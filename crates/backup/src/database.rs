@@ -47,7 +47,7 @@ struct KeyOnly {
     key: Bytes,
 }
 
-fn damaged(reason: impl Into<String>) -> Error {
+pub(crate) fn damaged(reason: impl Into<String>) -> Error {
     ContentError::Damaged(reason.into()).into()
 }
 

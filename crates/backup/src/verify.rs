@@ -162,7 +162,8 @@ async fn auth_differences(tx: &ReadTx, client: &Client) -> Result<Vec<String>, E
     let (mut saved_users, mut saved_roles) = (BTreeMap::new(), BTreeMap::new());
     let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
     database::scan(tx, Bucket::AuthUsers, |name, value| {
-        saved_users.insert(text(name), database::decode::<User>(value)?.roles);
+        let user = User::decode_stored(value).map_err(|it| database::damaged(it.to_string()))?;
+        saved_users.insert(text(name), user.roles);
         Ok(())
     })?;
     database::scan(tx, Bucket::AuthRoles, |name, value| {

@@ -7,10 +7,12 @@
 //! Rust names are in snake case (`peer_urls`). The schema has the names in etcd's JSON (`peerURLs`) as `json_name`.
 #![allow(missing_docs, clippy::all)] // generated code carries no comments of its own
 
+mod alarm;
 mod entry;
 mod load;
 pub mod loggable;
 mod numbers;
+mod stored_user;
 pub mod typed_fields;
 pub mod usage;
 mod witness;

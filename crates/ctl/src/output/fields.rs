@@ -179,7 +179,7 @@ pub fn alarms(p: Printer, out: &mut String, r: &pb::AlarmResponse) {
     header(p, out, r.header.as_ref());
     for alarm in &r.alarms {
         id(p, out, "MemberID", alarm.member_id);
-        field(out, "AlarmType", simple::alarm_name(alarm.alarm));
+        field(out, "AlarmType", alarm.kind_name());
         out.push('\n');
     }
 }

@@ -159,16 +159,10 @@ pub fn alarms(out: &mut Vec<u8>, r: &pb::AlarmResponse) {
             parts.push(format!("memberID:{}", alarm.member_id));
         }
         if alarm.alarm != 0 {
-            parts.push(format!("alarm:{}", alarm_name(alarm.alarm)));
+            parts.push(format!("alarm:{}", alarm.kind_name()));
         }
         line(out, &parts.join(" "));
     }
-}
-
-/// Returns an alarm's name, or its number if it has no name.
-pub fn alarm_name(alarm: i32) -> String {
-    pb::AlarmType::try_from(alarm)
-        .map_or_else(|_| alarm.to_string(), |a| a.as_str_name().to_owned())
 }
 
 /// Returns the name of an event's type.

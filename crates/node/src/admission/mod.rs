@@ -7,11 +7,12 @@
 //! | 1. The database has room for it. | is refused, and raises the alarm NOSPACE | [`checks`] |
 //! | 2. The operator's limits allow it. | waits for a rate, or is refused | [`limits`] |
 //! | 3. The member has applied most committed entries. | is refused | [`checks`] |
-//! | 4. It is no larger than `--max-request-bytes`, and the values that it keeps fit into the memory. | is refused | [`checks`] |
+//! | 4. It is no larger than `--max-request-bytes`. | is refused | [`checks`] |
 //! | 5. The member's writes in raft leave room for it. | waits for the turn of its connection | [`window`], [`queue`] |
 //! | 6. Its turn comes in time. | is refused | [`overload`] |
 //!
-//! The server also asks check 6 before it decodes a request, so that a refusal in an overload is cheap.
+//! The server also asks check 6 before it decodes a request, so that a refusal in an overload is cheap. Before check 2, it refuses a
+//! transaction that [keeps too many bytes](crate::Node::keeps_too_much).
 //!
 //! The decisions are pure: the time is an argument. `turn` and [`limits`] read the clock and do the waiting. The constants are in
 //! [`crate::pacing::constants`].

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ferrite_apply::operation;
 use ferrite_metrics::{Metrics, Operation};
-use ferrite_proto::etcdserverpb::InternalRaftRequest;
+use ferrite_proto::etcdserverpb::{InternalRaftRequest, TxnRequest};
 use ferrite_proto::{MemberId, Revision};
 use prost::Message as _;
 
@@ -152,7 +152,7 @@ impl Node {
         let id = self.next_id();
         request.header.get_or_insert_default().id = id;
         let length = request.encoded_len();
-        if !checks::fits_entry(&self.0.config, length) || self.keeps_too_much(request) {
+        if !checks::fits_entry(&self.0.config, length) {
             return Err(Error::TooLarge);
         }
         let mut data = Vec::with_capacity(length);
@@ -162,12 +162,10 @@ impl Node {
     }
 
     /// Whether a transaction would copy more values than fit into the memory.
-    fn keeps_too_much(&self, request: &InternalRaftRequest) -> bool {
+    pub fn keeps_too_much(&self, txn: &TxnRequest) -> bool {
         let config = &self.0.config;
         let limit = config.budget().kept_bytes().max(config.max_request_bytes);
-        request.txn.as_ref().is_some_and(|txn| {
-            usize::try_from(Demand::Txn(txn).kept_bytes(self.store())).is_ok_and(|it| it > limit)
-        })
+        usize::try_from(Demand::Txn(txn).kept_bytes(self.store())).is_ok_and(|it| it > limit)
     }
 
     /// Submits the input at once, so that the future does not hold it. The future waits for the result.

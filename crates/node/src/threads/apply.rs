@@ -39,13 +39,13 @@ pub(crate) fn set_version_metric(metrics: &Metrics, cluster: &Cluster) {
 /// Sets the metrics of the raised alarms.
 pub(crate) fn set_alarm_metrics(metrics: &Metrics, alarms: &Alarms) {
     let raised = alarms.list(AlarmType::None);
-    let raised: Vec<(String, &str)> = raised
+    let raised: Vec<(String, String)> = raised
         .iter()
-        .map(|alarm| (hex(alarm.member_id), alarm.alarm().as_str_name()))
+        .map(|alarm| (hex(alarm.member_id), alarm.kind_name()))
         .collect();
     let raised = raised
         .iter()
-        .map(|(member, kind)| vec![member.as_str(), *kind]);
+        .map(|(member, kind)| vec![member.as_str(), kind.as_str()]);
     metrics.alarms.set_only(raised);
 }
 
@@ -75,7 +75,7 @@ impl ApplyThread {
         stage.set_hub(self.links.hub.clone());
         for alarm in &self.alarms {
             tracing::warn!(
-                alarm = alarm.alarm().as_str_name(),
+                alarm = alarm.kind_name(),
                 from = %hex(alarm.member_id),
                 "an alarm from before this start refuses writes; remove its cause, then run etcdctl alarm disarm"
             );
@@ -168,14 +168,14 @@ impl ApplyThread {
         let new = now.iter().filter(|alarm| !before.contains(alarm));
         for alarm in new {
             tracing::warn!(
-                alarm = alarm.alarm().as_str_name(),
+                alarm = alarm.kind_name(),
                 from = %hex(alarm.member_id),
                 "alarm raised"
             );
         }
         for alarm in before.iter().filter(|alarm| !now.contains(alarm)) {
             tracing::warn!(
-                alarm = alarm.alarm().as_str_name(),
+                alarm = alarm.kind_name(),
                 from = %hex(alarm.member_id),
                 "alarm disarmed"
             );

@@ -232,9 +232,8 @@ fn is_plausible(bucket: Bucket, key: &[u8], value: &[u8]) -> bool {
                 (b"authEnabled", 1) | (b"authRevision", 8)
             ) && value[0] <= 1
         }
-        Bucket::AuthUsers => {
-            User::decode(value).is_ok_and(|user| user.name == key && !user.password.contains(&0))
-        }
+        Bucket::AuthUsers => User::decode_stored(value)
+            .is_ok_and(|user| user.name == key && !user.password.contains(&0)),
         Bucket::AuthRoles => Role::decode(value).is_ok_and(|role| role.name == key),
         Bucket::Lease => Lease::decode(value).is_ok_and(|lease| lease.id.to_be_bytes() == key),
         Bucket::Meta => key.iter().all(u8::is_ascii_graphic),

@@ -337,8 +337,8 @@ pub fn health_page(reason: Option<String>) -> Response<Bytes> {
 
 async fn unhealthy(node: &Node, excluded: &[String], serializable: bool) -> Option<String> {
     for alarm in node.published().alarms(AlarmType::None) {
-        let name = alarm.alarm().as_str_name();
-        if excluded.iter().any(|excluded| excluded == name) {
+        let name = alarm.kind_name();
+        if excluded.contains(&name) {
             continue;
         }
         return Some(match alarm.alarm() {

@@ -309,11 +309,7 @@ impl Cluster {
         let alarms = client.alarms().await;
         let alarms = alarms.map_err(|status| format!("the alarms: {}", describe(&status)))?;
         let name = |alarm: &pb::AlarmMember| {
-            format!(
-                "{} of member {:x}",
-                alarm.alarm().as_str_name(),
-                alarm.member_id
-            )
+            format!("{} of member {:x}", alarm.kind_name(), alarm.member_id)
         };
         Ok(alarms.alarms.iter().map(name).collect())
     }

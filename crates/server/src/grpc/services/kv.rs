@@ -274,6 +274,13 @@ impl KvService {
             found?
         } else if ferrite_apply::is_too_deep_to_propose(&request) {
             return Err(status::request(&kv::RequestError::TooManyOps));
+        } else if self.member.node.keeps_too_much(&request) {
+            // The refusal depends on the lengths of values, so only a caller who may write those keys gets it.
+            let permission = self.member.authorize_read(&caller, |state, auth_info| {
+                Checker::new(state, auth_info, |_| None).txn(&request)
+            });
+            permission.await?.still_holds(&self.member)?;
+            return Err(status::status(&ferrite_node::Error::TooLarge));
         } else {
             let request = InternalRaftRequest {
                 txn: Some(request),

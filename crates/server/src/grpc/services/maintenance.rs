@@ -103,7 +103,7 @@ impl Maintenance for MaintenanceService {
             problems.push(format!(
                 "memberID:{} alarm:{}",
                 alarm.member_id,
-                alarm.alarm().as_str_name()
+                alarm.kind_name()
             ));
         }
         let downgrade = cluster.downgrade.clone().unwrap_or_default();

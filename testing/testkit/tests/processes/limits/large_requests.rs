@@ -362,6 +362,11 @@ async fn a_transaction_that_keeps_more_values_than_fit_into_the_memory_is_refuse
     }
     let refusal = txn(&client, keeping.clone()).await.expect_err("10 MiB");
     assert_eq!(refusal.message(), "etcdserver: request is too large");
-    keeping.pop();
-    txn(&client, keeping).await.expect("less than 9 MiB");
+    let fewer = keeping[1..].to_vec();
+    txn(&client, fewer).await.expect("less than 9 MiB");
+
+    // That refusal would tell a stranger about the lengths of the values.
+    crate::security::auth::switch_on(&client).await;
+    let refusal = txn(&client, keeping).await.expect_err("no login");
+    assert_eq!(refusal.message(), "etcdserver: user name is empty");
 }

@@ -146,6 +146,19 @@ async fn a_field_with_the_wrong_wire_type_that_etcd_takes_ends_no_member() {
     let value = calls::get(&cluster.client(1), "k").await;
     assert_eq!(value.as_deref(), Some("v"));
     cluster.hash_kv_all(0).await;
+
+    // etcd also stores such a field: the options of this user have `no_password`, and then that field with a length.
+    let user = wire::message(false, b"\x0a\x01u\x1a\x05\x08\x01\x0a\x01x");
+    let call = wire::call("/etcdserverpb.Auth/UserAdd", &[]);
+    etcd.begin(3, &call, &user).await;
+    assert_eq!(etcd.answer(3).await.0["grpc-status"], "0");
+    drop(etcd);
+    cluster.member(0).terminate().await;
+    cluster.member(0).start_as(ServerKind::Ferrite);
+    cluster.wait_healthy().await;
+    let request = pb::AuthUserListRequest::default();
+    let listed = cluster.client(0).auth().user_list(request).await;
+    assert_eq!(listed.expect("the users").into_inner().users, ["u"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -164,5 +177,7 @@ async fn etcd_and_ferrite_store_an_alarm_of_an_unknown_kind() {
             let listed = alarms(member, AlarmAction::Get, kind).await;
             assert_eq!(listed, count, "member {member}, kind {kind}");
         }
+        let errors = calls::status(&cluster.client(member)).await.errors;
+        assert!(errors.iter().any(|it| it.contains("alarm:7")), "{errors:?}");
     }
 }
