@@ -18,6 +18,9 @@ pub struct Indexes {
     pub copied: LogIndex,
     /// An entry that removes the leader, and is not committed.
     pub own_removal: Option<LogIndex>,
+    /// Whether the leader is stopping. The witness then does not begin to stand in: the only copy of a write would leave with the
+    /// leader, and no other member could be elected.
+    pub is_stopping: bool,
 }
 
 /// The state of one term.
@@ -39,13 +42,14 @@ impl Gate {
         self.ticks += 1;
         let has_kept_up = log.copied >= self.goal;
         if has_kept_up || self.ticks >= stall_ticks(election_ticks) {
-            (self.is_open, self.goal, self.ticks) = (!has_kept_up, log.synced, 0);
+            self.is_open = !has_kept_up && (self.is_open || !log.is_stopping);
+            (self.goal, self.ticks) = (log.synced, 0);
         }
     }
 
     /// Returns the last index to send. With `is_alone`, too few others run for a commit, so there is no stall to wait for.
     pub fn limit(&mut self, log: Indexes, is_alone: bool) -> LogIndex {
-        if is_alone && log.synced > log.committed && !self.is_open {
+        if is_alone && log.synced > log.committed && !self.is_open && !log.is_stopping {
             (self.is_open, self.goal, self.ticks) = (true, log.synced, 0);
         }
         if self.is_open {
@@ -62,5 +66,33 @@ impl Gate {
     /// Whether the witness may have helped to commit an entry that the others lack.
     pub fn has_one_copy(&self, log: Indexes) -> bool {
         self.is_open || log.copied < self.helped
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_witness_does_not_begin_to_stand_in_for_a_leader_that_stops() {
+        let log = |last, is_stopping| Indexes {
+            last: LogIndex(last),
+            synced: LogIndex(last),
+            committed: LogIndex(5),
+            copied: LogIndex(5),
+            own_removal: None,
+            is_stopping,
+        };
+        for is_alone in [false, true] {
+            let mut gate = Gate::default();
+            let mut limit_after_a_stall = |log| {
+                (0..10).for_each(|_| gate.tick(log, 10));
+                gate.limit(log, is_alone).0
+            };
+            assert_eq!(limit_after_a_stall(log(6, true)), 5);
+            assert_eq!(limit_after_a_stall(log(6, false)), 6);
+            // The other member already lacks a write, so open writes may finish.
+            assert_eq!(limit_after_a_stall(log(7, true)), 7);
+        }
     }
 }

@@ -105,15 +105,9 @@ impl Node {
         Ok(())
     }
 
-    /// Hands the leadership over before a shutdown, and keeps this member from asking for it again.
+    /// Tells raft of a shutdown. Transfers leadership to the current voter with the highest priority, and then the oldest connection.
     pub async fn transfer_leadership_on_shutdown(&self) {
-        self.transfer_to_best_voter().await;
-        // A leader with the priority 0 chooses a successor by itself, which could cross the transfer above.
         self.0.links.raft.push(Input::Stopping);
-    }
-
-    /// Transfers leadership to the current voter with the highest priority, and then the oldest connection.
-    async fn transfer_to_best_voter(&self) {
         let member = hex(self.0.member_id);
         if !self.0.links.status.is_leader() {
             tracing::info!("local-member-id" = %member, "skipped leadership transfer; local server is not leader");

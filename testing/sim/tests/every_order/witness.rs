@@ -35,6 +35,7 @@ impl Machine {
 
     fn indexes(&self) -> Indexes {
         Indexes {
+            is_stopping: false,
             last: LogIndex(self.log.len() as u64),
             synced: LogIndex(self.synced as u64),
             committed: LogIndex(self.committed as u64),

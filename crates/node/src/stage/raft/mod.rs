@@ -150,7 +150,7 @@ pub enum Input<R> {
     TransferDebt(usize),
     /// Transfer leadership, if this member has it, because its database is damaged.
     HandOver,
-    /// This member stops, and has the priority 0 from here on. Otherwise it could take the leadership back, and end with it.
+    /// This member stops. From here on it does not ask for the leadership, and its witness does not begin to stand in.
     Stopping,
     /// A snapshot has waited long for a commit or a read of the database.
     SnapshotWaits,
@@ -326,6 +326,8 @@ pub struct RaftStage<R> {
     gate: Gate,
     /// See [`Self::set_untouched`].
     is_untouched: bool,
+    /// See [`Input::Stopping`].
+    is_stopping: bool,
     fault_told: bool,
 }
 
@@ -369,6 +371,7 @@ impl<R> RaftStage<R> {
             ignored: BTreeSet::new(),
             gate: Gate::default(),
             is_untouched: false,
+            is_stopping: false,
             fault_told: false,
         }
     }
@@ -556,7 +559,7 @@ impl<R> RaftStage<R> {
             Input::TransferDebt(ticks) => self.set_transfer_debt(ticks),
             Input::Gate(gate) => self.follow_gate(&gate),
             Input::HandOver => self.hand_over(),
-            Input::Stopping => self.params.priority = 0,
+            Input::Stopping => self.is_stopping = true,
             Input::SnapshotWaits => self.hand_over_if_stuck(),
             Input::SnapshotArrives(transfer) => {
                 (effects.send).extend(self.lost_commit.reminders(transfer));

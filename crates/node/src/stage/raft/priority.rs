@@ -215,9 +215,9 @@ impl<R> RaftStage<R> {
         (self.priorities.followers.get(&id)).is_some_and(|it| it.heard_ticks > 0)
     }
 
-    /// Whether this member has failed a trial, and therefore counts as one with the priority 0.
+    /// Whether this member has failed a trial or is stopping, and therefore counts as one with the priority 0.
     fn is_demoted(&self) -> bool {
-        self.priorities.now < self.priorities.demoted_until
+        self.priorities.now < self.priorities.demoted_until || self.is_stopping
     }
 
     /// Whether a witness leaves only this member to succeed the last leader.
@@ -267,6 +267,7 @@ impl<R> RaftStage<R> {
                 .set_election_timeout(election_ticks + stall_ticks(election_ticks));
         }
         let wants_to_lead = is_preferred
+            && !self.is_stopping
             && self.knows_leader()
             && self.raw.config().voters.contains(id)
             // A member of etcd that passes on the read of a removed member can take the refusal for its own removal.

@@ -168,6 +168,7 @@ impl<R> RaftStage<R> {
             copied: raw
                 .reached_by_quorum(|id| matched(id).filter(|_| !witnesses.ids.contains(&id))),
             own_removal: witnesses.own_removal.filter(|index| *index > committed),
+            is_stopping: self.is_stopping,
         })
     }
 
