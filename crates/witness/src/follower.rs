@@ -338,8 +338,12 @@ impl Witness {
                 self.term.leader_marks |= message.entries.iter().any(wire::is_emptied);
                 wire::drop_values(&mut message);
                 match kind {
-                    MsgApp if self.contradicts(&message) => return Err(Fault::OtherHistory),
-                    MsgApp => self.append(message),
+                    MsgApp => match self.first_contradiction(&message) {
+                        None => self.append(message),
+                        // As at a member with data: the sender may be deposed, and its snapshot newer than its term.
+                        Some(index) if message.commit < index => {}
+                        Some(_) => return Err(Fault::OtherHistory),
+                    },
                     MsgSnap => self.restore(message),
                     _ => self.heartbeat(message)?,
                 }
@@ -450,18 +454,16 @@ impl Witness {
         Ok(())
     }
 
-    /// Terms never fall along a log.
-    fn contradicts(&self, append: &Message) -> bool {
+    /// Returns an index at which the sender's log differs from the committed one. Terms never fall along a log.
+    fn first_contradiction(&self, append: &Message) -> Option<LogIndex> {
         let committed = self.record.log.committed;
-        let mut sent = append
-            .entries
-            .iter()
-            .map(|it| (it.index, it.term))
-            .chain([(append.index, append.log_term)]);
-        sent.any(|(index, term)| {
+        let entries = append.entries.iter().map(|it| (it.index, it.term));
+        let mut sent = std::iter::once((append.index, append.log_term)).chain(entries);
+        let (index, _) = sent.find(|&(index, term)| {
             (index <= committed.index && term > committed.term)
                 || (index >= committed.index && term < committed.term)
-        })
+        })?;
+        Some(index.min(committed.index))
     }
 
     fn append(&mut self, append: Message) {

@@ -1,4 +1,4 @@
-//! The witness must not get ahead of the member that remains when the leader has removed itself.
+//! The witness and a leader that is removed or deposed.
 
 use ferrite_membership::{Cluster, ClusterId, Member};
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType};
@@ -38,13 +38,35 @@ fn append(previous_term: Term, entry: Entry) -> Message {
     }
 }
 
-#[test]
-fn a_witness_that_stands_in_stores_no_entry_after_the_removal_of_its_leader() {
+fn new_record() -> Record {
     let members = (1..=3).map(|id| Member {
         id: MemberId(id),
         ..Member::default()
     });
-    let record = Record::new(WITNESS, Cluster::from_members(ClusterId(1), members));
+    Record::new(WITNESS, Cluster::from_members(ClusterId(1), members))
+}
+
+#[test]
+fn an_append_contradicts_a_committed_entry_only_if_its_sender_has_committed_its_own() {
+    let record = new_record();
+    let (first_term, index) = record.last();
+    let mut witness = Witness::new(record, "w", 10);
+    let other = Entry {
+        index,
+        ..Entry::default()
+    };
+    let mut message = append(first_term, other);
+    message.commit = index - 1;
+    assert_eq!(witness.step(message.clone()), Ok(()));
+    assert_eq!(witness.record().last(), (first_term, index));
+    message.commit = index;
+    assert!(witness.step(message).is_err());
+}
+
+/// The witness must not get ahead of the member that remains.
+#[test]
+fn a_witness_that_stands_in_stores_no_entry_after_the_removal_of_its_leader() {
+    let record = new_record();
     let first_term = record.last().0;
     let mut witness = Witness::new(record, "w", 10);
     let change = ConfChange {
