@@ -141,7 +141,9 @@ fn check_host_text(host: &str) -> Result<(), String> {
         return Err(format!("invalid URL escape {escape:?}"));
     }
     let is_ipv6 = |text: &str| {
-        let with_zone = text.split_once("%25").filter(|(_, zone)| !zone.is_empty());
+        let with_zone = text
+            .split_once("%25")
+            .filter(|(_, zone)| !zone.is_empty() && !zone.contains('%'));
         let address = with_zone.map_or(text, |(address, _)| address);
         address.parse::<Ipv6Addr>().is_ok()
     };

@@ -3,7 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use ferrite_membership::{Member as ClusterMember, member_id};
+use ferrite_membership::{Member as ClusterMember, Version, member_id};
 use ferrite_net::url::check_peer_url;
 use ferrite_node::{Error, Node};
 use ferrite_peer::Purpose;
@@ -29,17 +29,24 @@ pub struct ClusterService {
 }
 
 /// Parses and sorts the peer URLs of a request.
-fn peer_urls(given: &[String]) -> Result<Vec<String>, Status> {
+fn peer_urls(given: &[String], version: Option<Version>) -> Result<Vec<String>, Status> {
     let urls = parse_url_list(given.iter().map(String::as_str)).map_err(|_| status::bad_urls())?;
     let urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
-    are_valid(&urls)
+    are_valid(&urls, version)
         .then_some(urls)
         .ok_or_else(status::bad_urls)
 }
 
-/// Whether a member of etcd can apply a change with these peer URLs.
-fn are_valid(urls: &[String]) -> bool {
-    !urls.is_empty() && urls.iter().all(|url| check_peer_url(url).is_ok())
+/// Whether a member of etcd can apply a change with these peer URLs, in a cluster of this version.
+fn are_valid(urls: &[String], version: Option<Version>) -> bool {
+    // etcd 3.5.1 wants `host:port` for a socket too.
+    let is_old = version.is_some_and(|it| it < Version::new(3, 6, 0));
+    let has_port = |url: &str| {
+        let (_, rest) = url.split_once(':').unwrap_or_default();
+        check_peer_url(&format!("http:{rest}")).is_ok()
+    };
+    let is_valid = |url: &String| check_peer_url(url).is_ok() && (!is_old || has_port(url));
+    !urls.is_empty() && urls.iter().all(is_valid)
 }
 
 fn unix_seconds() -> i64 {
@@ -123,7 +130,8 @@ impl Cluster for ClusterService {
         caller
             .record()
             .audit(|entry| entry.text("peerURLs", &request.peer_urls.join(",")));
-        let peer_urls = peer_urls(&request.peer_urls)?;
+        let version = self.member.node.published().cluster().version;
+        let peer_urls = peer_urls(&request.peer_urls, version)?;
         self.member.require_admin(&caller).await?;
         let id = member_id(&peer_urls, "", Some(unix_seconds()));
         let member = ClusterMember {
@@ -177,8 +185,10 @@ impl Cluster for ClusterService {
         self.member.admit(request.metadata(), false)?;
         self.member.require_admin(&Caller::of(&request)).await?;
         let request = request.into_inner();
-        if !are_valid(&request.peer_urls) {
-            let cluster = self.member.node.published().cluster();
+        // etcd's prober panics at a space around a URL.
+        let peer_urls = Vec::from_iter(request.peer_urls.iter().map(|it| it.trim().to_owned()));
+        let cluster = self.member.node.published().cluster();
+        if !are_valid(&peer_urls, cluster.version) {
             return Err(match cluster.member(MemberId(request.id)) {
                 Some(_) => status::bad_urls(),
                 None => refused(&membership(ferrite_membership::Error::IdNotFound)),
@@ -187,7 +197,7 @@ impl Cluster for ClusterService {
         let members = self
             .member
             .node
-            .update_member(MemberId(request.id), request.peer_urls)
+            .update_member(MemberId(request.id), peer_urls)
             .await
             .map_err(|error| refused(&error))?;
         Ok(Response::new(MemberUpdateResponse {
@@ -246,7 +256,7 @@ mod tests {
     fn each_member_url_is_validated_like_a_flag_value() {
         let read = |urls: &[&str]| {
             let urls: Vec<String> = urls.iter().map(|url| (*url).to_owned()).collect();
-            peer_urls(&urls).ok()
+            peer_urls(&urls, None).ok()
         };
         let two = ["http://a:1".to_owned(), "http://b:2".to_owned()];
         assert_eq!(read(&["http://b:2", "HTTP://a:1"]), Some(two.to_vec()));
@@ -254,5 +264,13 @@ mod tests {
             assert_eq!(read(&[bad]), None, "{bad}");
         }
         assert_eq!(read(&[]), None);
+    }
+
+    #[test]
+    fn a_socket_needs_a_port_while_a_member_may_be_etcd_3_5() {
+        let is_valid =
+            |url: &str, minor| are_valid(&[url.to_owned()], Some(Version::new(3, minor, 0)));
+        assert!(is_valid("unix:///run/m:1", 6) && is_valid("unix://m:1", 5));
+        assert!(!is_valid("unix:///run/m:1", 5));
     }
 }

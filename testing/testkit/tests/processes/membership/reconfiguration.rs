@@ -449,6 +449,8 @@ async fn updated(kind: ServerKind) {
         let request = requests::add_learner("http://[127.0.0.1]:1");
         let added = client.cluster().member_add(request).await;
         assert_eq!(error_text(&added.expect_err("an invalid URL")), refusal);
+        let members = update(id, &[" http://127.0.0.1:2 "]).await.expect("a URL");
+        assert_eq!(members[0].peer_urls, ["http://127.0.0.1:2"]);
     } else {
         let members = update(id, &urls).await.expect("etcd checks no syntax");
         assert_eq!(members[0].peer_urls, urls);
