@@ -630,12 +630,15 @@ impl Server {
             return Ok((bytes, None));
         }
         let room = &self.transport.shared.database_room;
-        let permit = (room.wait(&*core.handler, limit).await)
+        let permit = (room.wait(&*core.handler, msg.term, limit).await)
             .ok_or("this member has not installed the previous snapshot")?;
         let dir = core.config.snap_dir.clone();
         let mut saver = Saver::start(dir, index, core.handler.check_snapshot(msg), permit);
         let mut chunk = first;
         loop {
+            if room.is_superseded(msg.term) {
+                return Err("a later leader sends a snapshot".to_owned());
+            }
             if !chunk.is_empty() && !saver.write(chunk).await {
                 // The disk failed. `finish` returns the error.
                 break;

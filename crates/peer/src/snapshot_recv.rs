@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use ferrite_proto::LogIndex;
+use ferrite_proto::{LogIndex, Term};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::config::{Handler, SnapshotCheck};
@@ -19,7 +19,7 @@ const CHUNKS: usize = 4;
 /// A sync begins whenever this many more bytes are written. A log on the same disk then never waits for gigabytes.
 const SYNC_BYTES: u64 = 32 << 20;
 
-/// Most databases that are written at once. With two, the slow transfer of a deposed leader does not hold up that of its successor.
+/// Most databases that are written at once. With two, a new leader does not wait for the end of a silent transfer.
 const SAVERS_MAX: usize = 2;
 
 /// The pause between two looks at an installation that a transfer waits for.
@@ -34,11 +34,18 @@ pub(crate) fn file_name(index: LogIndex) -> String {
 
 /// Limits the received databases on the disk. A member whose disk hangs, as a whole or in one file, would otherwise fill it with
 /// the leader's repetitions.
-pub(crate) struct Room(Arc<Semaphore>);
+pub(crate) struct Room {
+    savers: Arc<Semaphore>,
+    /// The term of the transfer that has begun last.
+    last_term: AtomicU64,
+}
 
 impl Default for Room {
     fn default() -> Self {
-        Room(Arc::new(Semaphore::new(SAVERS_MAX)))
+        Room {
+            savers: Arc::new(Semaphore::new(SAVERS_MAX)),
+            last_term: AtomicU64::new(0),
+        }
     }
 }
 
@@ -48,16 +55,23 @@ impl Room {
     pub(crate) async fn wait(
         &self,
         handler: &dyn Handler,
+        term: Term,
         limit: Duration,
     ) -> Option<OwnedSemaphorePermit> {
+        self.last_term.store(term.0, Ordering::Relaxed);
         let permit = async {
-            let permit = Arc::clone(&self.0).acquire_owned().await.ok();
+            let permit = Arc::clone(&self.savers).acquire_owned().await.ok();
             while handler.is_installing() {
                 tokio::time::sleep(INSTALLATION_POLL).await;
             }
             permit
         };
         tokio::time::timeout(limit, permit).await.ok().flatten()
+    }
+
+    /// Whether a leader of a later term has begun a transfer. One of this term must then end, and so make room for it.
+    pub(crate) fn is_superseded(&self, term: Term) -> bool {
+        self.last_term.load(Ordering::Relaxed) > term.0
     }
 }
 

@@ -338,11 +338,14 @@ impl std::io::Read for SlowDisk {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_snapshot_does_not_hold_up_that_of_a_later_term() {
-    let (deposed, leader, follower) =
-        tokio::join!(Member::start(1), Member::start(2), Member::start(3));
-    *deposed.node.reader.lock() = Some(Box::new(SlowDisk));
-    for (sender, term) in [(&deposed, 4), (&leader, 5)] {
+async fn slow_snapshots_do_not_hold_up_that_of_a_later_term() {
+    let (follower, leader) = tokio::join!(Member::start(1), Member::start(2));
+    let deposed = tokio::join!(Member::start(3), Member::start(4));
+    for sender in [&deposed.0, &deposed.1] {
+        *sender.node.reader.lock() = Some(Box::new(SlowDisk));
+    }
+    for (sender, term) in [(&deposed.0, 3), (&deposed.1, 4), (&leader, 5)] {
+        let before = files(&follower);
         sender.knows(&follower);
         *sender.node.source.lock() = Some((database(100_000), 100_000));
         let message = snapshot(sender, follower.id, LogIndex(term));
@@ -350,7 +353,8 @@ async fn a_slow_snapshot_does_not_hold_up_that_of_a_later_term() {
             term: Term(term),
             ..message
         }]);
-        eventually("a transfer", || !files(&follower).is_empty()).await;
+        let has_new_file = || files(&follower).iter().any(|it| !before.contains(it));
+        eventually("a transfer", has_new_file).await;
     }
     eventually("the later database", || {
         files(&follower).contains(&"0000000000000005.snap.db".to_owned())
