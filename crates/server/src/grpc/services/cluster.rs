@@ -45,7 +45,10 @@ fn are_valid(urls: &[String], version: Option<Version>) -> bool {
         let (_, rest) = url.split_once(':').unwrap_or_default();
         check_peer_url(&format!("http:{rest}")).is_ok()
     };
-    let is_valid = |url: &String| check_peer_url(url).is_ok() && (!is_old || has_port(url));
+    // etcd's prober panics at a space around a URL, which its check ignores.
+    let is_valid = |url: &String| {
+        url.trim() == url && check_peer_url(url).is_ok() && (!is_old || has_port(url))
+    };
     !urls.is_empty() && urls.iter().all(is_valid)
 }
 
@@ -185,7 +188,6 @@ impl Cluster for ClusterService {
         self.member.admit(request.metadata(), false)?;
         self.member.require_admin(&Caller::of(&request)).await?;
         let request = request.into_inner();
-        // etcd's prober panics at a space around a URL.
         let peer_urls = Vec::from_iter(request.peer_urls.iter().map(|it| it.trim().to_owned()));
         let cluster = self.member.node.published().cluster();
         if !are_valid(&peer_urls, cluster.version) {
@@ -260,7 +262,13 @@ mod tests {
         };
         let two = ["http://a:1".to_owned(), "http://b:2".to_owned()];
         assert_eq!(read(&["http://b:2", "HTTP://a:1"]), Some(two.to_vec()));
-        for bad in ["http://a:1/", "http://a:1,http://b:2", "", "a:1"] {
+        for bad in [
+            "http://a:1/",
+            "http://a:1,http://b:2",
+            "",
+            "a:1",
+            "unix://a:1 #b",
+        ] {
             assert_eq!(read(&[bad]), None, "{bad}");
         }
         assert_eq!(read(&[]), None);
