@@ -17,7 +17,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use prost::Message as _;
-use tokio::sync::{MutexGuard, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
 use crate::body::{Body, full_body};
@@ -30,7 +30,7 @@ use crate::headers::{self, CLUSTER_ID, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_V
 use crate::peer::{Rejected, check_receiver, receive};
 use crate::shared_task::SharedTask;
 use crate::snapshot_fetch::FETCH_PATH;
-use crate::snapshot_recv::Saver;
+use crate::snapshot_recv::{Saver, SlotGuard};
 use crate::stats::{Inflight, add};
 use crate::stream_out::StreamBody;
 use crate::stream_slot::StreamKind;
@@ -564,7 +564,7 @@ impl Server {
             "receiving database snapshot"
         );
         let saved = self.save(&mut body, first, (index, &msg), limit).await;
-        let (size, _installing) = match saved {
+        let (size, _slot) = match saved {
             Ok(saved) => saved,
             Err(error) => {
                 tracing::warn!(
@@ -609,15 +609,14 @@ impl Server {
         no_content()
     }
 
-    /// Writes the rest of a body to disk. Returns its length, and the lock under which the file has got its name. The download
-    /// holds no lock, so that a deposed leader's slow transfer does not hold up that of its successor.
+    /// Writes the rest of a body to disk. Returns its length, and the slot, which the caller keeps until raft has the message.
     async fn save(
         &self,
         body: &mut Incoming,
         first: Bytes,
         (index, msg): (LogIndex, &ferrite_proto::raftpb::Message),
         limit: Duration,
-    ) -> Result<(u64, Option<MutexGuard<'_, ()>>), String> {
+    ) -> Result<(u64, Option<SlotGuard>), String> {
         let core = &self.transport.shared.core;
         if !core.handler.keeps_databases() {
             let mut bytes = first.len() as u64;
@@ -629,31 +628,28 @@ impl Server {
             }
             return Ok((bytes, None));
         }
-        let room = &self.transport.shared.database_room;
-        let permit = (room.wait(&*core.handler, msg.term, limit).await)
-            .ok_or("this member has not installed the previous snapshot")?;
-        let dir = core.config.snap_dir.clone();
-        let mut saver = Saver::start(dir, index, core.handler.check_snapshot(msg), permit);
-        let mut chunk = first;
-        loop {
-            if room.is_superseded(msg.term) {
-                return Err("a later leader sends a snapshot".to_owned());
+        let slot = &self.transport.shared.database_slot;
+        let download = async {
+            let guard = (tokio::time::timeout(limit, slot.take(&*core.handler)).await)
+                .map_err(|_| "this member has not installed the previous snapshot".to_owned())?;
+            let dir = core.config.snap_dir.clone();
+            let mut saver = Saver::start(dir, index, core.handler.check_snapshot(msg), guard);
+            let mut chunk = first;
+            // If the disk fails, `finish` returns the error.
+            while chunk.is_empty() || saver.write(chunk).await {
+                chunk = match next_chunk(body, limit).await {
+                    Ok(Some(chunk)) => chunk,
+                    Ok(None) => break,
+                    Err(error) => return Err(error.to_string()),
+                };
             }
-            if !chunk.is_empty() && !saver.write(chunk).await {
-                // The disk failed. `finish` returns the error.
-                break;
-            }
-            chunk = match next_chunk(body, limit).await {
-                Ok(Some(chunk)) => chunk,
-                Ok(None) => break,
-                Err(error) => return Err(error.to_string()),
-            };
-        }
-        let installing = Some(self.transport.shared.installing.lock().await);
-        let saved = saver.finish().await.map_err(|e| e.to_string())?;
-        let handler = &self.transport.shared.core.handler;
-        handler.saved_database(saved.took, saved.synced);
-        Ok((saved.bytes, installing))
+            Ok(saver)
+        };
+        let saver = (slot.until_superseded(msg.term, download).await)
+            .ok_or("a later leader sends a snapshot")??;
+        let (saved, guard) = saver.finish().await.map_err(|e| e.to_string())?;
+        core.handler.saved_database(saved.took, saved.synced);
+        Ok((saved.bytes, Some(guard)))
     }
 
     fn stream(&self, request: &Request<Incoming>, conn: &Arc<ConnState>) -> Response<Body> {

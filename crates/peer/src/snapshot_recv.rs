@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use ferrite_proto::{LogIndex, Term};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot, watch};
 
 use crate::config::{Handler, SnapshotCheck};
 
@@ -18,9 +18,6 @@ const CHUNKS: usize = 4;
 
 /// A sync begins whenever this many more bytes are written. A log on the same disk then never waits for gigabytes.
 const SYNC_BYTES: u64 = 32 << 20;
-
-/// Most databases that are written at once. With two, a new leader does not wait for the end of a silent transfer.
-const SAVERS_MAX: usize = 2;
 
 /// The pause between two looks at an installation that a transfer waits for.
 const INSTALLATION_POLL: Duration = Duration::from_millis(50);
@@ -32,46 +29,40 @@ pub(crate) fn file_name(index: LogIndex) -> String {
     format!("{index:016x}.snap.db")
 }
 
-/// Limits the received databases on the disk. A member whose disk hangs, as a whole or in one file, would otherwise fill it with
-/// the leader's repetitions.
-pub(crate) struct Room {
-    savers: Arc<Semaphore>,
+/// Lets a member have one received database at a time, from its first byte to its installation. A member whose disk hangs would
+/// otherwise fill that disk with the leader's repetitions.
+#[derive(Default)]
+pub(crate) struct DatabaseSlot {
+    lock: Arc<Mutex<()>>,
     /// The term of the transfer that has begun last.
-    last_term: AtomicU64,
+    last_term: watch::Sender<Term>,
 }
 
-impl Default for Room {
-    fn default() -> Self {
-        Room {
-            savers: Arc::new(Semaphore::new(SAVERS_MAX)),
-            last_term: AtomicU64::new(0),
+/// Holds the [`DatabaseSlot`].
+pub(crate) type SlotGuard = OwnedMutexGuard<()>;
+
+impl DatabaseSlot {
+    /// Waits until the previous database is installed or given up.
+    pub(crate) async fn take(&self, handler: &dyn Handler) -> SlotGuard {
+        let guard = Arc::clone(&self.lock).lock_owned().await;
+        while handler.is_installing() {
+            tokio::time::sleep(INSTALLATION_POLL).await;
         }
+        guard
     }
-}
 
-impl Room {
-    /// Waits until another [`Saver`] may start, and the member has installed the databases that raft has accepted. Returns `None`
-    /// if that takes longer than `limit`.
-    pub(crate) async fn wait(
+    /// Runs a download of this term. Drops it when a download of a later term begins, so that no deposed leader keeps the slot.
+    pub(crate) async fn until_superseded<T>(
         &self,
-        handler: &dyn Handler,
         term: Term,
-        limit: Duration,
-    ) -> Option<OwnedSemaphorePermit> {
-        self.last_term.store(term.0, Ordering::Relaxed);
-        let permit = async {
-            let permit = Arc::clone(&self.savers).acquire_owned().await.ok();
-            while handler.is_installing() {
-                tokio::time::sleep(INSTALLATION_POLL).await;
-            }
-            permit
-        };
-        tokio::time::timeout(limit, permit).await.ok().flatten()
-    }
-
-    /// Whether a leader of a later term has begun a transfer. One of this term must then end, and so make room for it.
-    pub(crate) fn is_superseded(&self, term: Term) -> bool {
-        self.last_term.load(Ordering::Relaxed) > term.0
+        download: impl Future<Output = T>,
+    ) -> Option<T> {
+        self.last_term.send_replace(term);
+        let mut last_term = self.last_term.subscribe();
+        tokio::select! {
+            outcome = download => Some(outcome),
+            _ = last_term.wait_for(|last| *last > term) => None,
+        }
     }
 }
 
@@ -149,24 +140,23 @@ pub(crate) struct Saved {
 /// Writes one database on a blocking thread. If dropped before [`Saver::finish`], it leaves no file.
 pub(crate) struct Saver {
     chunks: mpsc::Sender<Option<Bytes>>,
-    done: oneshot::Receiver<io::Result<Saved>>,
+    done: oneshot::Receiver<io::Result<(Saved, SlotGuard)>>,
 }
 
 impl Saver {
-    /// Starts the thread. It keeps the permit until it ends, which a hanging disk can delay beyond the end of the transfer.
+    /// Starts the thread. It keeps the slot until it ends, which a hanging disk can delay beyond the end of the transfer.
     pub(crate) fn start(
         dir: PathBuf,
         index: LogIndex,
         check: Box<dyn SnapshotCheck>,
-        permit: OwnedSemaphorePermit,
+        slot: SlotGuard,
     ) -> Saver {
         let (chunks, rx) = mpsc::channel(CHUNKS);
         let (tx, done) = oneshot::channel();
         tokio::task::spawn_blocking(move || {
             let result = save(&dir, &file_name(index), rx, check);
-            drop(permit);
             // The receiver is gone if the transfer was aborted.
-            let _ = tx.send(result);
+            let _ = tx.send(result.map(|saved| (saved, slot)));
         });
         Saver { chunks, done }
     }
@@ -178,7 +168,7 @@ impl Saver {
     }
 
     /// Completes the file. Returns once it is durable under its final name.
-    pub(crate) async fn finish(self) -> io::Result<Saved> {
+    pub(crate) async fn finish(self) -> io::Result<(Saved, SlotGuard)> {
         let _ = self.chunks.send(None).await;
         match self.done.await {
             Ok(result) => result,
@@ -226,7 +216,7 @@ fn save(
             }
             Some(None) => break,
             None => {
-                // A hanging sync keeps the space of the file, so it must keep the permit too.
+                // A hanging sync keeps the space of the file, so it must keep the slot too.
                 finish_sync(syncing)?;
                 return Err(io::Error::new(
                     io::ErrorKind::UnexpectedEof,

@@ -17,7 +17,7 @@ use crate::forward::{self, Forward};
 use crate::headers::OwnHeaders;
 use crate::peer::{Peer, TransportContext};
 use crate::prober::RoundTripper;
-use crate::snapshot_recv::Room;
+use crate::snapshot_recv::DatabaseSlot;
 use crate::stats::{Counters, PeerStats, TransportStats};
 use crate::stream_slot::StreamKind;
 use crate::url::{self, PeerUrl};
@@ -60,9 +60,7 @@ pub(crate) struct Shared {
     counters: Mutex<BTreeMap<MemberId, Arc<Counters>>>,
     pub(crate) unknown_failures: AtomicU64,
     pub(crate) unknown_snapshot_failures: AtomicU64,
-    /// Held while a received database is checked, named and handed on, so that only one is processed at a time.
-    pub(crate) installing: tokio::sync::Mutex<()>,
-    pub(crate) database_room: Room,
+    pub(crate) database_slot: DatabaseSlot,
 }
 
 /// Exchanges messages with the other members. Clones share all state.
@@ -127,8 +125,7 @@ impl Transport {
                 counters: Mutex::new(BTreeMap::new()),
                 unknown_failures: AtomicU64::new(0),
                 unknown_snapshot_failures: AtomicU64::new(0),
-                installing: tokio::sync::Mutex::new(()),
-                database_room: Room::default(),
+                database_slot: DatabaseSlot::default(),
             }),
         }
     }

@@ -291,7 +291,7 @@ async fn concurrent_snapshots_are_delivered_one_at_a_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_whose_disk_hangs_writes_at_most_two_databases() {
+async fn a_member_whose_disk_hangs_writes_only_one_database() {
     let follower = Member::start(9).await;
     *follower.node.look.lock() = Duration::from_secs(60);
     let senders = tokio::join!(Member::start(1), Member::start(2), Member::start(3));
@@ -308,14 +308,14 @@ async fn a_member_whose_disk_hangs_writes_at_most_two_databases() {
                 .flat_map(|it| it.node.snapshots.lock().clone()),
         )
     };
-    eventually("a refusal", || !reports().is_empty()).await;
-    assert_eq!(reports(), [(follower.id, false)]);
-    assert_eq!(files(&follower).len(), 2);
+    eventually("two refusals", || reports().len() >= 2).await;
+    assert_eq!(reports(), [(follower.id, false); 2]);
+    assert_eq!(files(&follower).len(), 1);
 
     // A further check in progress ends the one that waits.
     follower.node.looking.fetch_add(1, Ordering::SeqCst);
-    eventually("both are saved", || reports().len() == 3).await;
-    assert_eq!(follower.node.of_type(MessageType::MsgSnap).len(), 2);
+    eventually("the first is saved", || reports().len() == 3).await;
+    assert_eq!(follower.node.of_type(MessageType::MsgSnap).len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
