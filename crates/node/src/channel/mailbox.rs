@@ -163,6 +163,11 @@ impl<T: Send + 'static> Reply<T> {
         (Reply { sender, mailbox }, receiver)
     }
 
+    /// Whether the call has ended without its reply.
+    pub fn is_abandoned(&self) -> bool {
+        self.sender.is_closed()
+    }
+
     /// Sends the reply at once.
     pub fn send(self, answer: T) {
         // The caller may be gone; then the reply is not needed.

@@ -48,8 +48,7 @@ impl Node {
         }
     }
 
-    /// Waits without a time limit until an entry is applied on this member. Use it only for entries that are known to
-    /// be committed: the waiter is kept until then, even if the caller is dropped.
+    /// Waits without a time limit until an entry is applied on this member.
     ///
     /// # Errors
     /// [`Error::Stopped`].

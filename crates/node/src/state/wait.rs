@@ -113,6 +113,7 @@ impl<T> Ord for Pending<T> {
 pub struct AppliedIndex<T> {
     applied: AtomicU64,
     pending: Mutex<(u64, BinaryHeap<Reverse<Pending<T>>>)>,
+    is_abandoned: fn(&T) -> bool,
 }
 
 impl<T> AppliedIndex<T> {
@@ -121,6 +122,17 @@ impl<T> AppliedIndex<T> {
         AppliedIndex {
             applied: AtomicU64::new(applied.0),
             pending: Mutex::new((0, BinaryHeap::new())),
+            is_abandoned: |_| false,
+        }
+    }
+
+    /// Drops the waiters whose callers have left, before the registry grows. They would otherwise pile up while the apply stage
+    /// stands still.
+    #[must_use]
+    pub fn dropping(self, is_abandoned: fn(&T) -> bool) -> Self {
+        AppliedIndex {
+            is_abandoned,
+            ..self
         }
     }
 
@@ -138,6 +150,12 @@ impl<T> AppliedIndex<T> {
         // Check again under the lock, because `advance` publishes the index before it takes the lock.
         if self.get() >= index {
             return Some(waiter);
+        }
+        let waiters = &mut pending.1;
+        if waiters.len() == waiters.capacity() {
+            waiters.retain(|Reverse(it)| !(self.is_abandoned)(&it.waiter));
+            // With half of the capacity free, these searches take constant time for each waiter.
+            waiters.reserve(waiters.len());
         }
         pending.0 += 1;
         let order = pending.0;
@@ -187,6 +205,18 @@ mod tests {
         assert_eq!(applied.get(), LogIndex(7));
         assert_eq!(applied.advance(LogIndex(8)), []);
         assert_eq!(applied.advance(LogIndex(20)), ['d']);
+    }
+
+    #[test]
+    fn abandoned_readers_do_not_pile_up() {
+        let applied = AppliedIndex::new(LogIndex(5)).dropping(|reader: &u32| reader % 1000 != 0);
+        for reader in 0..10_000 {
+            assert_eq!(applied.wait(LogIndex(6), reader), None);
+        }
+        let mut kept = applied.advance(LogIndex(6));
+        assert!(kept.len() < 100, "{}", kept.len());
+        kept.retain(|reader| reader % 1000 == 0);
+        assert_eq!(kept, Vec::from_iter((0..10_000).step_by(1000)));
     }
 
     #[test]

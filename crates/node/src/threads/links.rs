@@ -94,7 +94,10 @@ impl Links {
             commit: Queue::new(usize::MAX),
             status: publisher.status,
             published: publisher.state,
-            applied: Arc::new(AppliedIndex::new(applier.progress().index)),
+            applied: Arc::new(
+                AppliedIndex::new(applier.progress().index)
+                    .dropping(|it: &ReadWaiter| it.reply.is_abandoned()),
+            ),
             waiters: Arc::default(),
             commit_times: Arc::default(),
             defragmentations: Arc::default(),
