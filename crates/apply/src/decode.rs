@@ -1,7 +1,7 @@
 //! Decodes the request in an entry, also one that etcd takes and prost refuses.
 //!
 //! A member that cannot decode a committed entry can never go on. So this file must accept what another member proposes: a
-//! transaction that is nested more deeply than prost allows, and fields that etcd ignores.
+//! transaction that is nested more deeply than prost allows, fields that etcd ignores, and names that are not UTF-8.
 
 use bytes::Bytes;
 use ferrite_proto::etcdserverpb::request_op::Request;

@@ -1,8 +1,9 @@
-//! Drops the fields of an entry that etcd ignores.
+//! Drops the fields of an entry that etcd ignores, and escapes its strings that are not UTF-8.
 //!
 //! etcd keeps the fields of a request that it does not know, and proposes them with the request. For etcd 3.7, a field with the
 //! wrong wire type is such a field. prost refuses it, and also unknown groups that are nested deeply.
 
+use ferrite_proto::raw_text::escape;
 use prost::encoding::encode_varint;
 
 /// The fields of a message by their numbers.
@@ -12,6 +13,7 @@ struct Fields(&'static [(u64, Kind)]);
 enum Kind {
     Varint,
     Bytes,
+    Text,
     Message(&'static Fields),
 }
 
@@ -61,15 +63,21 @@ fn keep_known(mut data: &[u8], fields: &Fields, depth: usize) -> Option<Vec<u8>>
                 kept.extend_from_slice(&start[..start.len() - data.len()]);
             }
             (Some((_, Kind::Message(inner))), LENGTH_DELIMITED) => {
-                let content = keep_known(content, inner, below)?;
-                encode_varint(key, &mut kept);
-                encode_varint(content.len() as u64, &mut kept);
-                kept.extend(content);
+                put_field(key, &keep_known(content, inner, below)?, &mut kept);
+            }
+            (Some((_, Kind::Text)), LENGTH_DELIMITED) => {
+                put_field(key, escape(content).as_bytes(), &mut kept);
             }
             _ => {}
         }
     }
     (open_groups == 0).then_some(kept)
+}
+
+fn put_field(key: u64, content: &[u8], out: &mut Vec<u8>) {
+    encode_varint(key, out);
+    encode_varint(content.len() as u64, out);
+    out.extend_from_slice(content);
 }
 
 /// Reads a varint of up to ten bytes. Like etcd up to 3.6, and unlike prost, it ignores the bits beyond the 64th.

@@ -32,7 +32,7 @@ pub const NAME_BYTES_MAX: usize = 32_768;
 /// # Errors
 /// [`Error::NameTooLong`].
 pub fn check_name_length(name: &str) -> Result<(), Error> {
-    (name.len() <= NAME_BYTES_MAX)
+    (ferrite_proto::raw_text::unescape(name).len() <= NAME_BYTES_MAX)
         .then_some(())
         .ok_or(Error::NameTooLong)
 }

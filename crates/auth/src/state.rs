@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ferrite_proto::authpb::{self, permission::Type};
+use ferrite_proto::raw_text::is_escaped;
 use parking_lot::RwLock;
 
 use crate::key_ranges::KeyRanges;
@@ -121,7 +122,9 @@ impl State {
         if !self.enabled {
             return Err(Error::NotEnabled);
         }
-        let record = &self.users.get(name).ok_or(Error::AuthFailed)?.record;
+        // No client can name a user whose name is not UTF-8, so it must not log in by the escaped form either.
+        let user = self.users.get(name).filter(|_| !is_escaped(name));
+        let record = &user.ok_or(Error::AuthFailed)?.record;
         if record.options.is_some_and(|options| options.no_password) {
             return Err(Error::NoPasswordUser);
         }

@@ -8,6 +8,7 @@ use ferrite_mvcc::schema::Bucket;
 use ferrite_mvcc::{Backend, ReadError};
 use ferrite_proto::authpb::{self, Permission, UserAddOptions, permission::Type};
 use ferrite_proto::etcdserverpb as pb;
+use ferrite_proto::raw_text::{escape, unescape};
 use prost::{DecodeError, Message};
 use sha1::{Digest, Sha1};
 
@@ -74,10 +75,10 @@ impl Store {
         };
         let enabled = backend.get(Bucket::Auth, ENABLED_KEY)?.as_deref() == Some(&[1]);
         // Copy each record, because it would otherwise keep a page of the file in memory.
-        let roles = records(backend, Bucket::AuthRoles, |it| {
-            authpb::Role::decode(copied(it))
-        })?;
-        let records = records(backend, Bucket::AuthUsers, authpb::User::decode_stored)?;
+        let decode_role = |it: &[u8]| authpb::Role::decode(copied(it));
+        let roles = records(backend, Bucket::AuthRoles, decode_role, |it| &it.name)?;
+        let decode_user = authpb::User::decode_stored;
+        let records = records(backend, Bucket::AuthUsers, decode_user, |it| &it.name)?;
         let users = records
             .into_iter()
             .map(|(name, record)| (name, Arc::new(User::new(record, &roles))))
@@ -219,7 +220,7 @@ impl Store {
                 )?
             };
             let record = authpb::User {
-                name: copied(request.name.as_bytes()),
+                name: copied(&unescape(&request.name)),
                 password,
                 roles: Vec::new(),
                 options: Some(options),
@@ -242,7 +243,7 @@ impl Store {
             }
             state.users.remove(name).ok_or(Error::UserNotFound)?;
             state.tokens_from.remove(name);
-            backend.delete(Bucket::AuthUsers, name.as_bytes());
+            backend.delete(Bucket::AuthUsers, &unescape(name));
             next_revision(state, backend);
             Ok(())
         })
@@ -336,12 +337,12 @@ impl Store {
             state.is_admin_permitted(auth_info)?;
         }
         let user = state.users.get(name).ok_or(Error::UserNotFound)?;
-        Ok(AuthResponse::Roles(user.record.roles.clone()))
+        Ok(AuthResponse::Roles(listed(&user.record.roles)))
     }
 
     /// Returns all user names.
     pub fn user_list(&self) -> AuthResponse {
-        AuthResponse::Users(self.view.state().users.keys().cloned().collect())
+        AuthResponse::Users(listed(self.view.state().users.keys()))
     }
 
     /// Adds a role.
@@ -358,7 +359,7 @@ impl Store {
                 return Err(Error::RoleAlreadyExist);
             }
             let record = authpb::Role {
-                name: copied(name.as_bytes()),
+                name: copied(&unescape(name)),
                 key_permission: Vec::new(),
             };
             put_role(state, name, record, backend);
@@ -377,7 +378,7 @@ impl Store {
                 return Err(Error::InvalidManagement);
             }
             state.roles.remove(name).ok_or(Error::RoleNotFound)?;
-            backend.delete(Bucket::AuthRoles, name.as_bytes());
+            backend.delete(Bucket::AuthRoles, &unescape(name));
             let changed: Vec<authpb::User> = state
                 .users
                 .values()
@@ -413,7 +414,7 @@ impl Store {
 
     /// Returns all role names.
     pub fn role_list(&self) -> AuthResponse {
-        AuthResponse::Roles(self.view.state().roles.keys().cloned().collect())
+        AuthResponse::Roles(listed(self.view.state().roles.keys()))
     }
 
     /// Grants a permission to a role, or changes the type of an existing permission for the same range.
@@ -488,14 +489,25 @@ fn records<T>(
     backend: &Backend,
     bucket: Bucket,
     decode: impl Fn(&[u8]) -> Result<T, DecodeError>,
+    name_of: impl Fn(&T) -> &Bytes,
 ) -> Result<BTreeMap<String, T>, ReadError> {
     let mut found = BTreeMap::new();
     backend.view().decode_all(bucket, |key, value| {
-        let name = std::str::from_utf8(key)?;
-        found.insert(name.to_owned(), decode(value)?);
+        let record = decode(value)?;
+        // A key that is not UTF-8 is damage, unless its record has the same name.
+        if name_of(&record) != key {
+            std::str::from_utf8(key)?;
+        }
+        found.insert(escape(key).into_owned(), record);
         Ok(())
     })?;
     Ok(found)
+}
+
+/// Returns names for a response, in which U+FFFD replaces what is not UTF-8.
+fn listed<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<String> {
+    let shown = |name: &String| String::from_utf8_lossy(&unescape(name)).into_owned();
+    names.into_iter().map(shown).collect()
 }
 
 /// Copies bytes into a buffer of their own.
@@ -509,15 +521,15 @@ fn next_revision(state: &mut State, backend: &Backend) {
 }
 
 fn put_user(state: &mut State, record: authpb::User, backend: &Backend) {
-    backend.put(Bucket::AuthUsers, &record.name, &record.encode_to_vec());
-    let name = String::from_utf8_lossy(&record.name).into_owned();
+    backend.put(Bucket::AuthUsers, &record.name, &record.encode_stored());
+    let name = escape(&record.name).into_owned();
     let user = User::new(record, &state.roles);
     state.users.insert(name, Arc::new(user));
 }
 
 /// Stores a role, and updates the permissions of the users that have it.
 fn put_role(state: &mut State, name: &str, record: authpb::Role, backend: &Backend) {
-    backend.put(Bucket::AuthRoles, name.as_bytes(), &record.encode_to_vec());
+    backend.put(Bucket::AuthRoles, &unescape(name), &record.encode_to_vec());
     state.roles.insert(name.to_owned(), record);
     for user in state.users.values_mut() {
         if user.record.roles.iter().any(|role| role == name) {
@@ -549,7 +561,7 @@ fn select_password(name: &str, password: &str, hashed: &str, index: u64) -> Resu
     let digest: [u8; 20] = digest.finalize().into();
     let mut salt = [0; SALT_LEN];
     salt.copy_from_slice(&digest[..SALT_LEN]);
-    match password::hash(password.as_bytes(), password::COST_DEFAULT, salt) {
+    match password::hash(&unescape(password), password::COST_DEFAULT, salt) {
         Ok(hash) => Ok(hash.into()),
         Err(_) => Err(Error::NoPasswordUser),
     }

@@ -18,7 +18,8 @@ pub fn generate(files: &FileDescriptorSet) -> Outcome<String> {
         writeln!(out, "\nstatic {}: Fields = Fields(&[", constant(name))?;
         for field in &known.message(name)?.field {
             let kind = match field.r#type() {
-                Type::String | Type::Bytes => "Bytes".to_owned(),
+                Type::Bytes => "Bytes".to_owned(),
+                Type::String => "Text".to_owned(),
                 Type::Message => {
                     if !names.contains(&field.type_name()) {
                         names.push(field.type_name());

@@ -98,7 +98,7 @@ static ETCDSERVERPB_LEASE_CHECKPOINT_REQUEST: Fields = Fields(&[
 
 static ETCDSERVERPB_REQUEST_HEADER: Fields = Fields(&[
     (1, Kind::Varint),
-    (2, Kind::Bytes),
+    (2, Kind::Text),
     (3, Kind::Varint),
 ]);
 
@@ -109,43 +109,43 @@ static ETCDSERVERPB_AUTH_DISABLE_REQUEST: Fields = Fields(&[
 ]);
 
 static ETCDSERVERPB_INTERNAL_AUTHENTICATE_REQUEST: Fields = Fields(&[
-    (1, Kind::Bytes),
-    (2, Kind::Bytes),
-    (3, Kind::Bytes),
+    (1, Kind::Text),
+    (2, Kind::Text),
+    (3, Kind::Text),
 ]);
 
 static ETCDSERVERPB_AUTH_STATUS_REQUEST: Fields = Fields(&[
 ]);
 
 static ETCDSERVERPB_AUTH_USER_ADD_REQUEST: Fields = Fields(&[
-    (1, Kind::Bytes),
-    (2, Kind::Bytes),
+    (1, Kind::Text),
+    (2, Kind::Text),
     (3, Kind::Message(&AUTHPB_USER_ADD_OPTIONS)),
-    (4, Kind::Bytes),
+    (4, Kind::Text),
 ]);
 
 static ETCDSERVERPB_AUTH_USER_DELETE_REQUEST: Fields = Fields(&[
-    (1, Kind::Bytes),
+    (1, Kind::Text),
 ]);
 
 static ETCDSERVERPB_AUTH_USER_GET_REQUEST: Fields = Fields(&[
-    (1, Kind::Bytes),
+    (1, Kind::Text),
 ]);
 
 static ETCDSERVERPB_AUTH_USER_CHANGE_PASSWORD_REQUEST: Fields = Fields(&[
-    (1, Kind::Bytes),
-    (2, Kind::Bytes),
-    (3, Kind::Bytes),
+    (1, Kind::Text),
+    (2, Kind::Text),
+    (3, Kind::Text),
 ]);
 
 static ETCDSERVERPB_AUTH_USER_GRANT_ROLE_REQUEST: Fields = Fields(&[
-    (1, Kind::Bytes),
-    (2, Kind::Bytes),
+    (1, Kind::Text),
+    (2, Kind::Text),
 ]);
 
 static ETCDSERVERPB_AUTH_USER_REVOKE_ROLE_REQUEST: Fields = Fields(&[
-    (1, Kind::Bytes),
-    (2, Kind::Bytes),
+    (1, Kind::Text),
+    (2, Kind::Text),
 ]);
 
 static ETCDSERVERPB_AUTH_USER_LIST_REQUEST: Fields = Fields(&[
@@ -155,30 +155,30 @@ static ETCDSERVERPB_AUTH_ROLE_LIST_REQUEST: Fields = Fields(&[
 ]);
 
 static ETCDSERVERPB_AUTH_ROLE_ADD_REQUEST: Fields = Fields(&[
-    (1, Kind::Bytes),
+    (1, Kind::Text),
 ]);
 
 static ETCDSERVERPB_AUTH_ROLE_DELETE_REQUEST: Fields = Fields(&[
-    (1, Kind::Bytes),
+    (1, Kind::Text),
 ]);
 
 static ETCDSERVERPB_AUTH_ROLE_GET_REQUEST: Fields = Fields(&[
-    (1, Kind::Bytes),
+    (1, Kind::Text),
 ]);
 
 static ETCDSERVERPB_AUTH_ROLE_GRANT_PERMISSION_REQUEST: Fields = Fields(&[
-    (1, Kind::Bytes),
+    (1, Kind::Text),
     (2, Kind::Message(&AUTHPB_PERMISSION)),
 ]);
 
 static ETCDSERVERPB_AUTH_ROLE_REVOKE_PERMISSION_REQUEST: Fields = Fields(&[
-    (1, Kind::Bytes),
+    (1, Kind::Text),
     (2, Kind::Bytes),
     (3, Kind::Bytes),
 ]);
 
 static MEMBERSHIPPB_CLUSTER_VERSION_SET_REQUEST: Fields = Fields(&[
-    (1, Kind::Bytes),
+    (1, Kind::Text),
 ]);
 
 static MEMBERSHIPPB_CLUSTER_MEMBER_ATTR_SET_REQUEST: Fields = Fields(&[
@@ -188,11 +188,11 @@ static MEMBERSHIPPB_CLUSTER_MEMBER_ATTR_SET_REQUEST: Fields = Fields(&[
 
 static MEMBERSHIPPB_DOWNGRADE_INFO_SET_REQUEST: Fields = Fields(&[
     (1, Kind::Varint),
-    (2, Kind::Bytes),
+    (2, Kind::Text),
 ]);
 
 static ETCDSERVERPB_DOWNGRADE_VERSION_TEST_REQUEST: Fields = Fields(&[
-    (1, Kind::Bytes),
+    (1, Kind::Text),
 ]);
 
 static ETCDSERVERPB_COMPARE: Fields = Fields(&[
@@ -230,6 +230,6 @@ static AUTHPB_PERMISSION: Fields = Fields(&[
 ]);
 
 static MEMBERSHIPPB_ATTRIBUTES: Fields = Fields(&[
-    (1, Kind::Bytes),
-    (2, Kind::Bytes),
+    (1, Kind::Text),
+    (2, Kind::Text),
 ]);

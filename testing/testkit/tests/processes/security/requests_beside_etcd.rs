@@ -1,12 +1,15 @@
 //! Unusual requests must have the same effect on Ferrite and on etcd. Otherwise a member would end, or the members' data would differ.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+
 use ferrite_client::{Client, Code, pb};
 use ferrite_proto::authpb::{Permission, permission::Type};
-use ferrite_testkit::{Cluster, Random, ServerKind, calls, requests};
+use ferrite_testkit::{Cluster, Random, ServerKind, WAIT_TIMEOUT, calls, etcd35, requests, run};
 use pb::alarm_request::AlarmAction;
 use pb::request_op::Request as Op;
 
-use super::auth::{CHEAP, add_role, add_user, count, grant_role, login, permit, switch_on};
+use super::auth::{CHEAP, add_role, add_user, count, grant_role, login, permit, switch_on, token};
 use crate::beside_others;
 use crate::support::wire::{self, Wire};
 
@@ -179,5 +182,69 @@ async fn etcd_and_ferrite_store_an_alarm_of_an_unknown_kind() {
         }
         let errors = calls::status(&cluster.client(member)).await.errors;
         assert!(errors.iter().any(|it| it.contains("alarm:7")), "{errors:?}");
+    }
+}
+
+/// Runs `etcdctl` 3.5 at a member, and checks its output. The command need not be UTF-8.
+fn old_etcdctl_prints(cluster: &Cluster, member: usize, command: &[u8], expected: &str) {
+    let endpoint = format!("--endpoints={}", cluster.member(member).endpoint());
+    let words = command.split(|it| *it == b' ').chain([endpoint.as_bytes()]);
+    let words = Vec::from_iter(words.map(OsStr::from_bytes));
+    let output = run(&etcd35().join("etcdctl"), &words, WAIT_TIMEOUT).text();
+    assert!(output.contains(expected), "{words:?}: {output}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
+async fn names_that_are_not_utf_8_have_the_same_rights_on_etcd_and_ferrite() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().kinds(&[ServerKind::Etcd35, ServerKind::Ferrite]);
+    let cluster = builder.extra_args(&[CHEAP]).start().await;
+    cluster.leader().await;
+    for (command, expected) in [
+        (&b"user add ren\xe9:pw"[..], "created"),
+        (b"user add ren\xe8:pw", "created"),
+        (b"user add ren\xe7:pw", "created"),
+        (b"user delete ren\xe7", "deleted"),
+        (b"role add caf\xe9", "created"),
+        (b"role add tea", "created"),
+        (b"role grant-permission caf\xe9 write k", "updated"),
+        (b"user grant-role ren\xe9 tea", "granted"),
+        (b"user grant-role ren\xe9 caf\xe9", "granted"),
+    ] {
+        old_etcdctl_prints(&cluster, 0, command, expected);
+    }
+    switch_on(&cluster.client(0)).await;
+
+    // In the second round, each program runs on the database that the other one has written.
+    for (etcd, ferrite) in [(0, 1), (1, 0)] {
+        if etcd == 1 {
+            for (member, kind) in [(etcd, ServerKind::Etcd35), (ferrite, ServerKind::Ferrite)] {
+                cluster.member(member).terminate().await;
+                cluster.member(member).start_as(kind);
+            }
+            for member in [etcd, ferrite] {
+                let client = cluster.client(member);
+                let logs_in = async || token(&client, "root", "rootpw").await.is_ok();
+                ferrite_testkit::wait_until("a login", logs_in).await;
+            }
+        }
+        let prints = |command: &[u8], text| old_etcdctl_prints(&cluster, etcd, command, text);
+        let value = format!("at-{etcd}");
+        prints(
+            &[b"--user=ren\xe9:pw put k ", value.as_bytes()].concat(),
+            "OK",
+        );
+        prints(b"--user=ren\xe8:pw put k other", "permission denied");
+        prints(b"--user=root:rootpw user get ren\xe9", "caf\u{fffd} tea");
+
+        let root = login(&cluster, ferrite, "root", "rootpw").await;
+        assert_eq!(calls::get(&root, "k").await, Some(value));
+        let listed = root.auth().user_list(pb::AuthUserListRequest {}).await;
+        let mut users = listed.expect("the users").into_inner().users;
+        users.sort();
+        assert_eq!(users, ["ren\u{fffd}", "ren\u{fffd}", "root"]);
+        let escaped = ferrite_proto::raw_text::escape(b"ren\xe9");
+        assert!(token(&root, &escaped, "pw").await.is_err());
     }
 }
