@@ -138,7 +138,7 @@ impl Sites {
         let kinds = self.rng.subset(DISTURBANCES);
         for _ in 0..EPISODES {
             let leader = self.calm_down()?;
-            match self.rng.below(5) {
+            match self.rng.below(6) {
                 0 => self.lose_leader(leader)?,
                 1 => self.lose_power_alone(leader)?,
                 2 => {
@@ -146,6 +146,7 @@ impl Sites {
                     self.stop(at);
                     self.writes_go_on("machines lost beside a witness")?;
                 }
+                3 if !self.machines[leader].imitates_etcd => self.shut_leader_down(leader)?,
                 _ => self.disturb(&kinds)?,
             }
         }
@@ -159,6 +160,20 @@ impl Sites {
         self.ticks(2)?;
         self.stop(leader);
         self.writes_go_on("leaders lost with their last entries")
+    }
+
+    /// The leader shuts down while the other member's disk stalls, so its transfer fails. It must not take the only copy of a write along.
+    fn shut_leader_down(&mut self, leader: usize) -> Outcome {
+        self.machines[1 - leader].is_disk_stalled = true;
+        self.push(leader, Input::Stopping);
+        self.push(leader, Input::TransferLeader(self.members[1 - leader].id));
+        let ticks = self.rng.range(1, 40);
+        self.ticks(ticks)?;
+        // The other member loses what it has not synced.
+        self.stop(1 - leader);
+        self.stop(leader);
+        self.start(1 - leader)?;
+        self.writes_go_on("leaders shut down after a failed transfer")
     }
 
     /// The leader goes on alone, and loses entries that it has not synced. Beside etcd that needs the other member.

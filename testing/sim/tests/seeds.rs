@@ -33,6 +33,7 @@ const MUST_HAPPEN: &[&str] = &[
     "leaders removed beside a witness",
     "machines lost beside a witness",
     "power failures of the only copy",
+    "leaders shut down after a failed transfer",
     "witnesses that ended in a write",
     "addresses changed",
     "addresses swapped",
