@@ -84,7 +84,9 @@ impl Watcher {
         let progress = is_progress(response);
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         // The member of the shared watch may lag behind the one that has created this watcher.
-        if progress && (!self.progress || revision + 1 < self.next) {
+        let is_behind =
+            revision + 1 < self.next || self.header.is_some_and(|it| revision < it.revision);
+        if progress && (!self.progress || is_behind) {
             return true;
         }
         if self.next == 0 {
@@ -229,16 +231,10 @@ impl Broadcasts {
         });
         if let Some(one) = fitting.max_by_key(|one| one.next) {
             if one.started {
-                let newest = header.revision.max(one.next - 1);
+                let header = std::cmp::max_by_key(*header, one.header, |it| it.revision);
                 if receiver.next == 0 {
-                    receiver.next = newest + 1;
+                    receiver.next = header.revision + 1;
                 }
-                let mut header = if one.header.revision >= header.revision {
-                    one.header
-                } else {
-                    *header
-                };
-                header.revision = header.revision.max(newest);
                 receiver.header = Some(header);
                 let created = pb::WatchResponse {
                     header: Some(header),
@@ -546,6 +542,42 @@ mod tests {
         assert_eq!(sharing(&broadcasts), 0);
         broadcasts.remove(&range(), 0, &b.outlet);
         assert!(broadcasts.table.lock().ranges.is_empty());
+    }
+
+    #[test]
+    fn a_new_watcher_is_told_the_newest_known_revision_and_begins_after_it() {
+        let (broadcasts, runtime) = table();
+        let (old, mut new) = (Client::new(), Client::new());
+        assert!(add(&broadcasts, &runtime, old.receiver(0, 1), 16));
+        broadcasts.deliver(&range(), 0, &created(16), 1);
+        // A lagging member has checked the new watcher's rights.
+        assert!(!add(&broadcasts, &runtime, new.receiver(0, 0), 11));
+        broadcasts.deliver(&range(), 0, &events(&[12, 16, 17]), 18);
+        assert_eq!(new.heard(), ["created@16", "17"]);
+
+        // The start of a watch in the future is no revision of the store.
+        let (broadcasts, runtime) = table();
+        assert!(add(&broadcasts, &runtime, old.receiver(0, 50), 9));
+        broadcasts.deliver(&range(), 0, &created(9), 50);
+        assert!(!add(&broadcasts, &runtime, new.receiver(0, 60), 9));
+        assert_eq!(new.heard(), ["created@9"]);
+    }
+
+    #[test]
+    fn a_lagging_member_reports_no_progress_below_an_earlier_header() {
+        let mut client = Client::new();
+        let mut watcher = Watcher {
+            progress: true,
+            ..client.receiver(0, 3)
+        };
+        watcher.send(&created(9));
+        for revision in [8, 9] {
+            watcher.send(&pb::WatchResponse {
+                created: false,
+                ..created(revision)
+            });
+        }
+        assert_eq!(client.heard(), ["created@9", ""]);
     }
 
     #[test]
