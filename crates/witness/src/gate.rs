@@ -16,6 +16,8 @@ pub struct Indexes {
     pub committed: LogIndex,
     /// The last entry that a quorum has without the witness.
     pub copied: LogIndex,
+    /// The last entry that the witness's acknowledgement would commit. With more than three voters, that needs a follower's too.
+    pub committable: LogIndex,
     /// An entry that removes the leader, and is not committed.
     pub own_removal: Option<LogIndex>,
     /// Whether the leader is stopping. The witness then does not begin to stand in: the only copy of a write would leave with the
@@ -56,7 +58,7 @@ impl Gate {
             let end = if injected_bug!("witness-gets-unsynced") {
                 log.last
             } else {
-                log.synced
+                log.synced.min(log.committable)
             };
             self.helped = log.own_removal.map_or(end, |index| end.min(index - 1));
         }
@@ -80,6 +82,7 @@ mod tests {
             synced: LogIndex(last),
             committed: LogIndex(5),
             copied: LogIndex(5),
+            committable: LogIndex(last),
             own_removal: None,
             is_stopping,
         };

@@ -10,7 +10,8 @@
 //! 1. **While the members with data keep up, the witness stores only what they have committed.** So it refuses neither its vote.
 //! 2. **If an entry waits too long for them while the leader lives, it stores more.** Writes then have one copy, until the other has caught up.
 //!    A leader of Ferrite decides both ([`Gate`]). Beside etcd, the witness does (`timing`).
-//! 3. **A leader of Ferrite sends it only synced entries.** So the witness is not ahead of that leader after a power failure.
+//! 3. **A leader of Ferrite sends it only synced entries that its acknowledgement would commit.** So the witness is not ahead of that leader
+//!    after a power failure, and a leader without a quorum cannot make it refuse the other members.
 //! 4. **It never helps to commit the removal of the leader**, which may have the only copy.
 
 mod follower;

@@ -40,6 +40,7 @@ impl Machine {
             synced: LogIndex(self.synced as u64),
             committed: LogIndex(self.committed as u64),
             copied: LogIndex(self.lead.as_ref().map_or(0, |it| it.0.min(self.synced)) as u64),
+            committable: LogIndex(self.synced as u64),
             own_removal: self
                 .log
                 .iter()

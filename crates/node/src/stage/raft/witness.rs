@@ -167,6 +167,10 @@ impl<R> RaftStage<R> {
             committed,
             copied: raw
                 .reached_by_quorum(|id| matched(id).filter(|_| !witnesses.ids.contains(&id))),
+            committable: raw.reached_by_quorum(|id| match witnesses.ids.contains(&id) {
+                true => Some(raw.last_index()),
+                false => matched(id),
+            }),
             own_removal: witnesses.own_removal.filter(|index| *index > committed),
             is_stopping: self.is_stopping,
         })

@@ -142,6 +142,33 @@ async fn a_witness_serves_older_members() {
 }
 
 #[tokio::test]
+async fn among_four_voters_the_witness_stores_only_what_it_helps_to_commit() {
+    let _shared = beside_others().await;
+    let builder = Cluster::builder().kinds(&[Ferrite, Ferrite, Witness, Ferrite]);
+    let cluster = builder.start().await;
+    cluster.move_leader(0).await;
+    let (leader, followers) = (cluster.client(0), [1, 3].map(|at| cluster.member(at)));
+    followers[0].kill9();
+    put_until_accepted(&leader, "with the witness").await;
+    has_copies(&cluster, 1).await;
+
+    followers[1].kill9();
+    let alone = leader
+        .kv()
+        .put(requests::put("without a quorum", "v"))
+        .await;
+    assert!(alone.is_err());
+    cluster.member(0).kill9();
+    followers.iter().for_each(|it| it.start());
+    put_until_accepted(&cluster.client(1), "after the failover").await;
+    assert!(
+        calls::get(&cluster.client(1), "with the witness")
+            .await
+            .is_some()
+    );
+}
+
+#[tokio::test]
 async fn the_only_copy_is_neither_removed_nor_passed_over() {
     let _shared = beside_others().await;
     let cluster = two_sites(Ferrite, Ferrite)
