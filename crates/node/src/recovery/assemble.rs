@@ -15,7 +15,7 @@ use super::recover::{Recovered, with_later_changes};
 use super::{StartError, downgrade::needs_snapshot};
 use crate::config::Config;
 use crate::memory::Share;
-use crate::stage::apply::{ApplyStage, Params as ApplyParams};
+use crate::stage::apply::{ApplyStage, Params as ApplyParams, bytes_in_memory};
 use crate::stage::commit::{CommitStage, DefragQueue};
 use crate::stage::compaction;
 use crate::stage::log::LogStage;
@@ -23,7 +23,7 @@ use crate::stage::pacer::Pacer;
 use crate::stage::raft::{CatchUpLimits, Params, RaftStage};
 use crate::state::publisher::Publisher;
 
-/// Write a `.snap` file after this many times `Budget::log_bytes` of database changes, even if fewer than
+/// Write a `.snap` file after this many times the share `log` in entries, even if fewer than
 /// `snapshot_count` entries were applied.
 const SNAPSHOT_LOG_FACTOR: usize = 2;
 /// Most bytes of entries in one append message.
@@ -78,6 +78,7 @@ pub fn assemble<R>(
         .snap_dir(&config.snap_dir())
         .with_metrics(Arc::clone(&config.metrics));
     let owes_snapshot = needs_snapshot(recovered.applier.cluster(), recovered.storage.log());
+    let bytes_since_snapshot = applied_bytes(&recovered);
     let removed = removed_before_start(&recovered);
     let core = RawNode::new(
         raft_config(config, member_id, applied, seed),
@@ -126,8 +127,6 @@ pub fn assemble<R>(
         snaps,
         files: config.files(),
         database_options: config.database_options(),
-        snapshot_bytes: config.budget().bytes(Share::Log) * SNAPSHOT_LOG_FACTOR,
-        bytes_since_snapshot: 0,
         max_snapshots: config.max_snapshots,
         last_snapshot: recovered.last_snapshot,
         defragmentation: DefragQueue::default(),
@@ -147,6 +146,8 @@ pub fn assemble<R>(
             warn_apply: config.warn_apply,
             snapshot_count: config.snapshot_count,
             last_snapshot: recovered.last_snapshot,
+            snapshot_bytes: config.budget().bytes(Share::Log) * SNAPSHOT_LOG_FACTOR,
+            bytes_since_snapshot,
             owes_snapshot,
             compaction: compaction_settings(config),
         },
@@ -160,6 +161,13 @@ pub fn assemble<R>(
         commit,
         pacer,
     })
+}
+
+/// The bytes of the entries after the newest `.snap` file that the database already contains.
+fn applied_bytes(recovered: &Recovered) -> usize {
+    let indexes = recovered.last_snapshot + 1..=recovered.applier.progress().index;
+    let applied = (recovered.storage.log().iter()).filter(|it| indexes.contains(&it.index));
+    applied.map(bytes_in_memory).sum()
 }
 
 fn compaction_settings(config: &Config) -> compaction::Settings {

@@ -54,6 +54,10 @@ fn is_put(entry: &Entry) -> bool {
     entry.entry_type == NORMAL_ENTRY && entry.data.first() == Some(&PUT_FIRST_BYTE)
 }
 
+pub(crate) fn bytes_in_memory(entry: &Entry) -> usize {
+    size_of::<Entry>() + entry.data.len()
+}
+
 /// The callbacks of [`ApplyStage::step`].
 struct Caller<S, E> {
     seen: S,
@@ -154,6 +158,10 @@ pub struct Params {
     pub warn_apply: Duration,
     /// Entries between two `.snap` files.
     pub snapshot_count: u64,
+    /// Most bytes of entries between two `.snap` files. A start reads all entries after the newest one into memory.
+    pub snapshot_bytes: usize,
+    /// The bytes of the entries that earlier runs have applied since the newest `.snap` file.
+    pub bytes_since_snapshot: usize,
     /// Index of the newest `.snap` file.
     pub last_snapshot: LogIndex,
     /// Whether the first batch must be followed by a `.snap` file.
@@ -215,6 +223,8 @@ pub struct ApplyStage {
     force_snapshot: bool,
     /// Index at which the last `.snap` file was due.
     last_snapshot: LogIndex,
+    /// The bytes of the entries since that file.
+    bytes_since_snapshot: usize,
     /// The `.snap` files that are due with the next batch.
     due_snapshots: Vec<SnapshotPoint>,
     repair: RepairState,
@@ -246,6 +256,7 @@ impl ApplyStage {
             frozen_position: applier.progress(),
             force_snapshot: params.owes_snapshot,
             last_snapshot: params.last_snapshot,
+            bytes_since_snapshot: params.bytes_since_snapshot,
             due_snapshots: Vec::new(),
             repair: RepairState::default(),
             applier,
@@ -520,7 +531,7 @@ impl ApplyStage {
                 ));
                 self.commit_soon(now);
             }
-            self.note_due_snapshot();
+            self.note_due_snapshot(entry);
             self.count_replay(entry, took, now);
             self.freeze_if_full(now, effects);
             self.retain(entry);
@@ -553,11 +564,15 @@ impl ApplyStage {
         }
     }
 
-    /// Marks the state for a `.snap` file at the same entries as etcd, whatever the batches of the commit stage contain.
-    fn note_due_snapshot(&mut self) {
+    /// Marks the state for a `.snap` file at the same entries as etcd, whatever the batches of the commit stage contain. Large
+    /// entries get one earlier.
+    fn note_due_snapshot(&mut self, entry: &Entry) {
+        self.bytes_since_snapshot += bytes_in_memory(entry);
         let position = self.applier.progress();
-        if position.index.since(self.last_snapshot) > self.params.snapshot_count {
-            self.last_snapshot = position.index;
+        if position.index.since(self.last_snapshot) > self.params.snapshot_count
+            || self.bytes_since_snapshot >= self.params.snapshot_bytes
+        {
+            (self.last_snapshot, self.bytes_since_snapshot) = (position.index, 0);
             self.due_snapshots.push(SnapshotPoint {
                 position,
                 cluster: Arc::clone(&self.cluster),
@@ -690,7 +705,7 @@ impl ApplyStage {
     /// Entries that change little, such as refused transactions, never fill a batch. A `.snap` file does not wait for one either.
     fn count_replay(&mut self, entry: &Entry, took: Duration, now: Instant) {
         let (bytes, time) = &mut self.replay;
-        *bytes += size_of::<Entry>() + entry.data.len();
+        *bytes += bytes_in_memory(entry);
         *time += took;
         if *bytes >= self.params.batch_bytes
             || *time >= REPLAY_TIME_MAX

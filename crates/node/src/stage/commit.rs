@@ -150,10 +150,6 @@ pub struct CommitStage {
     pub files: DatabaseFiles,
     /// Options for opening the database file.
     pub database_options: DatabaseOptions,
-    /// Bytes of changes that trigger a `.snap` file before the apply stage asks for one. A restart reads the log since the last one into memory.
-    pub snapshot_bytes: usize,
-    /// Bytes of changes since the newest `.snap` file.
-    pub bytes_since_snapshot: usize,
     /// `.snap` files to keep; 0 for all.
     pub max_snapshots: usize,
     /// Index of the newest `.snap` file.
@@ -357,7 +353,6 @@ impl CommitStage {
                 index,
                 conf_state: sealed.cluster.conf_state(),
             });
-            self.bytes_since_snapshot += sealed.batch.bytes();
             for point in self.snapshot_points(&sealed) {
                 effects.snapshots.push(self.save_snapshot(&point)?);
                 effects.v2_writes.push(v2store::writes(&point.cluster));
@@ -369,7 +364,7 @@ impl CommitStage {
     /// Returns the states in a committed batch that get a `.snap` file, without those whose files would be purged at once.
     fn snapshot_points(&self, sealed: &CommitJob) -> Vec<SnapshotPoint> {
         let mut points = sealed.due_snapshots.clone();
-        if sealed.force_snapshot || self.bytes_since_snapshot >= self.snapshot_bytes {
+        if sealed.force_snapshot {
             points.push(SnapshotPoint {
                 position: sealed.progress,
                 cluster: Arc::clone(&sealed.cluster),
@@ -419,7 +414,6 @@ impl CommitStage {
             .save(&snapshot)
             .map_err(|error| error.to_string())?;
         self.last_snapshot = index;
-        self.bytes_since_snapshot = 0;
         (self.snaps.release_received(index)).map_err(|error| error.to_string())?;
         tracing::info!("snapshot-index" = index.0, "saved snapshot to disk");
         Ok(walpb::Snapshot {

@@ -43,8 +43,6 @@ fn run() {
         disk,
         files: ferrite_datadir::files::DatabaseFiles::of(Path::new("/")),
         database_options: OPTIONS,
-        snapshot_bytes: 1 << 20,
-        bytes_since_snapshot: 0,
         max_snapshots: 1,
         last_snapshot: LogIndex::ZERO,
         defragmentation: DefragQueue::default(),

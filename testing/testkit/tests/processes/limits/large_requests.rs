@@ -370,3 +370,24 @@ async fn a_transaction_that_keeps_more_values_than_fit_into_the_memory_is_refuse
     let refusal = txn(&client, keeping).await.expect_err("no login");
     assert_eq!(refusal.message(), "etcdserver: user name is empty");
 }
+
+/// A start reads all entries after the newest `.snap` file into memory.
+#[tokio::test(flavor = "multi_thread")]
+async fn large_entries_that_change_nothing_get_a_snap_file_also_across_restarts() {
+    let _turn = beside_others().await;
+    // With this limit, a file is due after 8 MiB of entries.
+    let builder = Cluster::builder().extra_args(&["--memory-limit-bytes=67108864"]);
+    let cluster = builder.start().await;
+    let member = cluster.member(0);
+    for _ in 0..3 {
+        member.terminate().await;
+        cluster.start_all().await;
+        cluster.wait_healthy().await;
+        for _ in 0..3 {
+            let put = requests::leased_put("key", vec![1; 1_000_000], 7);
+            let refusal = patient(&cluster).kv().put(put).await.expect_err("no lease");
+            assert_eq!(refusal.message(), "etcdserver: requested lease not found");
+        }
+    }
+    member.await_log("saved snapshot to disk").await;
+}
