@@ -572,7 +572,12 @@ impl Wal {
             record::append_start(&mut self.buffer, record::ENTRY, start, data, self.crc);
         self.crc = crc;
         if entry.has_large_data() {
-            return self.write(data, padding);
+            // The two writes meet at the border of a sector. A power failure could otherwise leave a sector with only the first
+            // part, and the reader takes a record for torn only if its whole part of a sector is zero.
+            let to_border = self.end().next_multiple_of(record::SECTOR_BYTES) - self.end();
+            let (head, rest) = data.split_at(data.len().min(to_border as usize));
+            self.buffer.extend_from_slice(head);
+            return self.write(rest, padding);
         }
         self.buffer.extend_from_slice(data);
         self.buffer.resize(self.buffer.len() + padding, 0);

@@ -176,3 +176,29 @@ fn a_crash_while_creating_leaves_no_log_or_a_whole_one() {
         "{none} without, {whole} with a log"
     );
 }
+
+/// The system may write a sector back between two writes of one record, and a power failure may lose its later version.
+#[test]
+fn an_early_version_of_a_sector_leaves_a_large_record_torn_and_not_damaged() {
+    let path = Path::new(DIR).join("0000000000000000-0000000000000000.wal");
+    let large = [entry(LogIndex(1), ferrite_proto::Term(1), &vec![7; 65_536])];
+    let written = |seed, operations| {
+        let fs = disk(seed);
+        let mut wal = Wal::create(Path::new(DIR), &metadata(), options(&fs, 80_000)).unwrap();
+        fs.fail_after(operations);
+        let _may_fail = wal.save(None, &large, true);
+        drop(wal);
+        fs
+    };
+    for seed in 0..200 {
+        let mut early = written(seed, Some(seed % 4)).content(&path).unwrap();
+        early.resize(512, 0);
+        let fs = written(seed, None);
+        let whole = fs.content(&path).unwrap();
+        fs.put(&path, &[&early, &whole[512..]].concat());
+        match Wal::open(Path::new(DIR), &start(), options(&fs, 80_000)) {
+            Ok(_) | Err(Error::UnexpectedEof { .. }) => {}
+            Err(error) => panic!("seed {seed}: {error}"),
+        }
+    }
+}
