@@ -16,6 +16,10 @@ use prost::Message as _;
 type Stage = RaftStage<()>;
 
 fn stage(voters: Vec<MemberId>) -> Stage {
+    stage_with_priority(voters, 1)
+}
+
+fn stage_with_priority(voters: Vec<MemberId>, priority: u64) -> Stage {
     let storage = MemStorage::with_conf_state(ConfState {
         voters,
         ..ConfState::default()
@@ -39,7 +43,7 @@ fn stage(voters: Vec<MemberId>) -> Stage {
         catchup_entries: 100,
         log_bytes_max: 1 << 20,
         pre_vote: true,
-        priority: 1,
+        priority,
         first_read_context: 1,
         catch_up: ferrite_node::stage::raft::CatchUpLimits {
             bytes: u64::MAX,
@@ -289,6 +293,53 @@ fn a_repeated_read_has_a_new_context_and_either_response_confirms_it() {
         response.entries.clone_from(&requests[answered].entries);
         assert_eq!(stage.step([Input::Peer(response)]).reads_ready.len(), 1);
     }
+}
+
+#[test]
+fn a_waiting_read_is_repeated_when_the_same_member_leads_again() {
+    let mut stage = stage((1..=3).map(MemberId).collect());
+    let heartbeat = |term| message(MessageType::MsgHeartbeat, MemberId(3), Term(term));
+    settle(&mut stage, heartbeat(1));
+    settle(&mut stage, Input::Read(()));
+    settle(
+        &mut stage,
+        message(MessageType::MsgAppResp, MemberId(2), Term(2)),
+    );
+    let sent = settle(&mut stage, heartbeat(3)).send;
+    assert!(
+        sent.iter()
+            .any(|it| it.msg_type() == MessageType::MsgReadIndex)
+    );
+}
+
+#[test]
+fn a_leader_with_the_priority_0_stays_after_three_handovers_that_come_back() {
+    let mut stage = stage_with_priority((1..=3).map(MemberId).collect(), 0);
+    let mut handovers = 0;
+    // In less than a minute, both followers in turn elect this member, and depose it when they are told to campaign.
+    for _ in 0..500 {
+        let sent = settle(&mut stage, tick()).send;
+        let has_sent = |kind| sent.iter().any(|it| it.msg_type() == kind);
+        let (from, term) = (MemberId(2 + handovers % 2), stage.core().term());
+        if has_sent(MessageType::MsgPreVote) {
+            for kind in [MessageType::MsgPreVoteResp, MessageType::MsgVoteResp] {
+                settle(&mut stage, message(kind, from, term + 1));
+            }
+        } else if has_sent(MessageType::MsgTimeoutNow) {
+            handovers += 1;
+            settle(&mut stage, message(MessageType::MsgAppResp, from, term + 1));
+        } else if stage.leadership().is_leader {
+            let mut stored = fixtures::message(MessageType::MsgAppResp, from, MemberId(1), term);
+            stored.index = stage.core().last_index();
+            settle(&mut stage, Input::Peer(stored));
+            settle(
+                &mut stage,
+                message(MessageType::MsgHeartbeatResp, from, term),
+            );
+        }
+    }
+    assert_eq!(handovers, 3);
+    assert!(stage.leadership().is_leader);
 }
 
 /// A torn write can keep entries without the commit index that came with them.

@@ -696,15 +696,12 @@ impl<R> RaftStage<R> {
 
     fn drain_ready(&mut self, effects: &mut Effects<R>) {
         let ready = self.raw.ready();
-        if let Some(soft) = &ready.soft_state {
-            let leader = soft.leader;
-            if leader != MemberId::NONE && leader != self.last_leader {
-                effects.leader_changed = true;
-                self.repeat_reads();
-            }
-            if leader != MemberId::NONE {
-                self.last_leader = leader;
-            }
+        if let Some(soft) = &ready.soft_state
+            && soft.leader != MemberId::NONE
+        {
+            effects.leader_changed |= soft.leader != self.last_leader;
+            self.last_leader = soft.leader;
+            self.repeat_reads();
         }
         for state in ready.read_states {
             self.read_confirmed(state.index, &state.request_ctx, effects);

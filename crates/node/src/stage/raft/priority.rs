@@ -55,7 +55,6 @@ pub(super) struct Priorities {
     /// For a leader.
     followers: BTreeMap<MemberId, Standing>,
     led_ticks: usize,
-    has_handed_over: bool,
     /// The last leader that this member has followed.
     followed: MemberId,
     /// For a follower that wants to lead.
@@ -251,7 +250,7 @@ impl<R> RaftStage<R> {
             state.end_trial();
             return self.lead_by_priority();
         }
-        (state.led_ticks, state.has_handed_over) = (0, false);
+        state.led_ticks = 0;
         state.followers.clear();
         let (id, is_preferred) = (self.params.id, self.params.priority > code(state.own.code));
         match status.soft_state.leader {
@@ -337,13 +336,14 @@ impl<R> RaftStage<R> {
                     .any(|(of, it)| of == *id && it.matched >= state.committed[1].max(LogIndex(1))),
             );
         }
-        let stays = state.now < state.stays_until;
+        // A successor that cannot win returns the leadership, so all handovers of this member count against its own rate.
+        let stays = state.now < state.stays_until || !self.is_within_rate(self.params.id);
         if self.params.priority != 0 || stays || self.is_transferring() {
             return;
         }
         // The last leader may be stopping or flapping, and so may a member that arrives later. One of etcd does not ask by itself.
         let state = &self.priorities;
-        let is_first = state.led_ticks <= self.params.election_ticks && !state.has_handed_over;
+        let is_first = state.led_ticks <= self.params.election_ticks;
         let is_steady = |id| {
             state
                 .followers
@@ -361,7 +361,7 @@ impl<R> RaftStage<R> {
             if !is_first {
                 self.count_transfer(to);
             }
-            self.priorities.has_handed_over = true;
+            self.count_transfer(self.params.id);
             self.raw.transfer_leader(to);
         }
     }

@@ -65,7 +65,7 @@ impl<R> RaftStage<R> {
         }
     }
 
-    /// Asks a new leader for the reads that wait.
+    /// Asks again for the reads that wait. An election has dropped their requests, even if the same member has won it.
     pub(super) fn repeat_reads(&mut self) {
         if !self.rounds.is_empty() {
             self.request_read_index();
