@@ -130,8 +130,12 @@ impl Node {
             peer_urls,
             ..Member::default()
         };
-        self.configure(ConfChangeType::ConfChangeUpdateNode, id, member.to_json())
-            .await
+        let updated = self.configure(ConfChangeType::ConfChangeUpdateNode, id, member.to_json());
+        match updated.await {
+            // Only the leader's raft stage knows whether the connected voters store what they get.
+            Err(Error::Dropped) if self.config().join.is_some() => Err(Error::Unhealthy),
+            outcome => outcome,
+        }
     }
 
     /// Ends this member as removed, because another one has stated that.

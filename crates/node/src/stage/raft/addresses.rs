@@ -3,14 +3,14 @@
 use ferrite_lifecycle::join::addresses::{Addresses, Receipt};
 use ferrite_membership::Cluster;
 use ferrite_proto::LogIndex;
-use ferrite_proto::raftpb::{ConfChange, Entry, EntryType, Message, MessageType};
+use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType};
 use ferrite_raft::quorum::Unconfirmed;
 use ferrite_raft::{LOCAL_APPEND_THREAD, is_local_target};
 use prost::Message as _;
 
 use super::{Effects, RaftStage};
 
-fn changes(entries: &[Entry]) -> impl Iterator<Item = (LogIndex, ConfChange)> {
+pub(super) fn changes(entries: &[Entry]) -> impl Iterator<Item = (LogIndex, ConfChange)> {
     let changes = entries
         .iter()
         .filter(|entry| entry.entry_type == EntryType::EntryConfChange as i32);
@@ -36,6 +36,21 @@ impl<R> RaftStage<R> {
             addresses.note_applied(index, cluster);
             self.recount();
         }
+    }
+
+    /// Whether a change moves a voter on which this leader's commits depend, because other voters lag. That voter would count in no
+    /// majority from then on, so neither the move nor a later write could be committed.
+    pub(super) fn moves_needed_voter(&self, change: &ConfChange) -> bool {
+        let is_move = change.change_type == ConfChangeType::ConfChangeUpdateNode as i32;
+        if !is_move || self.addresses.is_none() || !self.raw.is_leader() {
+            return false;
+        }
+        let mut current = self.raw.config().voters.ids();
+        let voters = current.len();
+        current.retain(|id| self.has_earlier_commits(*id));
+        current.contains(&change.node_id)
+            && current.len() == voters / 2 + 1
+            && current.len() < voters
     }
 
     fn recount(&mut self) {

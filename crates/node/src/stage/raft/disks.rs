@@ -204,8 +204,7 @@ impl<R> RaftStage<R> {
         let successor = self.successor_below(present);
         let around = (self.disks.reports.keys()).filter_map(|id| self.ticks_around(*id));
         let difference = match around.min() {
-            // While writes have one copy, the witness refuses its vote to a member that is not current.
-            _ if successor.is_none() && self.witnesses.has_one_copy => 0,
+            _ if successor.is_none() && self.has_only_copy() => 0,
             _ if successor.is_none() && serves => 0,
             best => present.saturating_sub(best.unwrap_or(usize::MAX)),
         };

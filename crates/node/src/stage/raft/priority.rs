@@ -209,6 +209,12 @@ impl<R> RaftStage<R> {
             || (is_new && has_acknowledged && !self.witnesses.ids.contains(&id))
     }
 
+    /// For a leader: whether a member has stored what was committed a stall ago.
+    pub(super) fn has_earlier_commits(&self, id: MemberId) -> bool {
+        let committed = self.priorities.committed[1];
+        (self.raw.progress()).any(|(of, it)| of == id && it.matched >= committed)
+    }
+
     /// For a leader: whether a voter answers its heartbeats.
     pub(super) fn is_heard(&self, id: MemberId) -> bool {
         (self.priorities.followers.get(&id)).is_some_and(|it| it.heard_ticks > 0)

@@ -2,9 +2,9 @@
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Message};
-use ferrite_witness::wire;
 use prost::Message as _;
 
+use super::addresses::changes;
 use super::changes::is_change;
 use super::{Effects, Input, Proposal, RaftStage};
 use crate::admission::queue::cost;
@@ -57,8 +57,7 @@ impl<R> RaftStage<R> {
         {
             return self.hold_forwarded(message);
         }
-        let is_own_removal = |entry| wire::removes(entry, self.params.id);
-        if !(message.entries.iter().any(is_own_removal) && self.is_indispensable()) {
+        if !changes(&message.entries).any(|(_, change)| self.would_block_writes(&change)) {
             self.receive(message, effects);
         }
     }
@@ -105,12 +104,15 @@ impl<R> RaftStage<R> {
         }
     }
 
-    pub(super) fn propose_change(&mut self, change: &ConfChange, effects: &mut Effects<R>) {
+    /// Whether this leader could not commit a change, although it commits writes. No later write could pass that change.
+    fn would_block_writes(&self, change: &ConfChange) -> bool {
         let is_own_removal = (change.change_type, change.node_id)
             == (ConfChangeType::ConfChangeRemoveNode as i32, self.params.id);
-        if (is_own_removal && self.is_indispensable())
-            || self.raw.propose_conf_change(change).is_err()
-        {
+        (is_own_removal && self.is_indispensable()) || self.moves_needed_voter(change)
+    }
+
+    pub(super) fn propose_change(&mut self, change: &ConfChange, effects: &mut Effects<R>) {
+        if self.would_block_writes(change) || self.raw.propose_conf_change(change).is_err() {
             effects.dropped.push(change.id);
         }
     }

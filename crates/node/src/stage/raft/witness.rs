@@ -122,6 +122,12 @@ impl<R> RaftStage<R> {
         true
     }
 
+    /// Whether the witness may have entries that no other member has, and would therefore elect none of them. Among more than three
+    /// voters, the witness gets only entries that a follower has too.
+    pub(super) fn has_only_copy(&self) -> bool {
+        self.witnesses.has_one_copy && self.raw.config().voters.ids().len() <= 3
+    }
+
     /// Whether this leader must refuse its removal. The witness would not help to commit it, and no later write could pass it.
     pub(super) fn is_indispensable(&self) -> bool {
         let keeps_up = |id| (id == self.params.id || self.keeps_up(id)).then_some(1u64);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls};
+use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls, pb, put_until_accepted};
 
 use super::by_join::{
     machines, members_until, new_url, order, says, start, start_at, three_voters, vote,
@@ -103,4 +103,34 @@ async fn all_voters_move_although_one_has_missed_an_update_of_its_url() {
         all.iter().all(|it| urls.contains(&it.peer_urls[0]))
     })
     .await;
+}
+
+#[tokio::test]
+async fn an_update_that_would_need_a_hanging_disk_is_refused() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(3).sync_time(Duration::ZERO)).await;
+    cluster.move_leader(0).await;
+    let header = calls::status(&cluster.client(1)).await.header;
+    let update = pb::MemberUpdateRequest {
+        id: header.expect("a header").member_id,
+        peer_urls: vec![new_url()],
+    };
+    cluster.member(2).set_sync_time(4 * WAIT_TIMEOUT);
+    put_until_accepted(&cluster.client(0), "before").await;
+    (cluster
+        .member(2)
+        .await_log("the disk of the write-ahead log does not answer"))
+    .await;
+    let refused = cluster
+        .client(0)
+        .cluster()
+        .member_update(update.clone())
+        .await;
+    assert_eq!(
+        refused.expect_err("at the leader").message(),
+        "etcdserver: unhealthy cluster"
+    );
+    let forwarded = cluster.client(1).cluster().member_update(update).await;
+    assert!(forwarded.is_err());
+    put_until_accepted(&cluster.client(0), "after").await;
 }

@@ -169,6 +169,24 @@ async fn among_four_voters_the_witness_stores_only_what_it_helps_to_commit() {
 }
 
 #[tokio::test]
+async fn among_five_voters_a_leader_that_cannot_commit_with_the_witness_gives_way() {
+    let _shared = beside_others().await;
+    let builder = Cluster::builder().kinds(&[Ferrite, Ferrite, Witness, Ferrite, Ferrite]);
+    let cluster = builder
+        .sync_time(Duration::ZERO)
+        .partitionable()
+        .start()
+        .await;
+    cluster.move_leader(0).await;
+    cluster.member(1).set_sync_time(4 * WAIT_TIMEOUT);
+    put_until_accepted(&cluster.client(0), "before").await;
+    cluster.cut_links(&[0, 1], &[3, 4]).await;
+    let cut_off = cluster.client(0).kv().put(requests::put("key", "v")).await;
+    assert!(cut_off.is_err());
+    put_until_accepted(&cluster.client(3), "at the other site").await;
+}
+
+#[tokio::test]
 async fn the_only_copy_is_neither_removed_nor_passed_over() {
     let _shared = beside_others().await;
     let cluster = two_sites(Ferrite, Ferrite)
