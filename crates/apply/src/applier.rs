@@ -356,8 +356,7 @@ impl Applier {
             (_, id) => id,
         };
         let operation = operation(&request);
-        let (outcome, effects) =
-            self.dispatch(&request, entry.index, !answered_here(request_id))?;
+        let (outcome, effects) = self.dispatch(&request, entry, !answered_here(request_id))?;
         let outcome = match self.response_damage.take() {
             Some(reason) => Err(RequestError::Damaged(reason).into()),
             None => outcome,
@@ -410,14 +409,14 @@ impl Applier {
     fn dispatch(
         &mut self,
         request: &InternalRaftRequest,
-        index: LogIndex,
+        entry: &Entry,
         skip_ranges: bool,
     ) -> Result<(Result<Response, ApplyError>, Vec<Effect>), StateError> {
         if let Some(set) = &request.cluster_version_set {
-            return self.set_cluster_version(set, index);
+            return self.set_cluster_version(set, entry.index);
         }
         if let Some(set) = &request.cluster_member_attr_set {
-            return Ok((Ok(Response::Empty), self.publish(set, index)?));
+            return Ok((Ok(Response::Empty), self.publish(set, entry.index)?));
         }
         if let Some(set) = &request.downgrade_info_set {
             self.cluster.set_downgrade(DowngradeInfo {
@@ -523,11 +522,11 @@ impl Applier {
                 state.permit_with_leases(request, |may| may.lease(revoke.id))?;
                 state.revoke(revoke.id, &mut effects)
             })
-        } else if let Some(outcome) = self.auth_request(request, index, &mut effects) {
+        } else if let Some(outcome) = self.auth_request(request, entry, &mut effects) {
             outcome
         } else {
             return Err(StateError::BadEntry {
-                index,
+                index: entry.index,
                 reason: "it holds no request that this version knows".to_owned(),
             });
         };

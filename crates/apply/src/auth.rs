@@ -5,9 +5,11 @@ use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::Version;
 use ferrite_proto::LogIndex;
 use ferrite_proto::etcdserverpb::InternalRaftRequest;
+use ferrite_proto::raftpb::Entry;
 
 use crate::applier::{Applier, AssignedToken, Effect};
 use crate::error::ApplyError;
+use crate::known_fields::original_string;
 use crate::response::Response;
 
 /// The user and auth revision of a request. A request from before etcd 3.0 has no header and thus no user.
@@ -83,7 +85,7 @@ impl Applier {
     pub(crate) fn auth_request(
         &mut self,
         request: &InternalRaftRequest,
-        index: LogIndex,
+        entry: &Entry,
         effects: &mut Vec<Effect>,
     ) -> Option<Result<Response, ApplyError>> {
         let auth_info = caller(request);
@@ -92,6 +94,9 @@ impl Applier {
         {
             return Some(Err(error.into()));
         }
+        // Each request names its user or role in field 1. One that names both has the role in field 2.
+        let [name, role] = [1, 2].map(|number| original_string(&entry.data, number));
+        let index = entry.index;
         let token_index = match self.cluster().version {
             Some(version) if version >= PREVIOUS_INDEX_TOKENS_SINCE => index - 1,
             _ => index,
@@ -106,7 +111,11 @@ impl Applier {
         } else if request.auth_status.is_some() {
             Ok(store.status())
         } else if let Some(asked) = &request.authenticate {
-            let answer = store.authenticate(asked, token_index.0);
+            let answer = match asked.name.as_bytes() == name {
+                true => store.authenticate(asked, token_index.0),
+                // The token of a user whose name is not UTF-8 is valid only at etcd.
+                false => Err(Error::AuthFailed),
+            };
             if let Ok(AuthResponse::Authenticated {
                 user,
                 prefix,
@@ -123,29 +132,29 @@ impl Applier {
             }
             answer
         } else if let Some(asked) = &request.auth_user_add {
-            store.user_add(asked, index.0, backend).map(done)
-        } else if let Some(asked) = &request.auth_user_delete {
-            store.user_delete(&asked.name, backend).map(done)
+            store.user_add(name, asked, index.0, backend).map(done)
+        } else if request.auth_user_delete.is_some() {
+            store.user_delete(name, backend).map(done)
         } else if let Some(asked) = &request.auth_user_change_password {
             store
-                .user_change_password(asked, index.0, backend)
+                .user_change_password(name, asked, index.0, backend)
                 .map(done)
-        } else if let Some(asked) = &request.auth_user_grant_role {
-            store.user_grant_role(asked, backend).map(done)
-        } else if let Some(asked) = &request.auth_user_get {
-            store.user_get(&asked.name, &auth_info)
-        } else if let Some(asked) = &request.auth_user_revoke_role {
-            store.user_revoke_role(asked, backend).map(done)
-        } else if let Some(asked) = &request.auth_role_add {
-            store.role_add(&asked.name, backend).map(done)
+        } else if request.auth_user_grant_role.is_some() {
+            store.user_grant_role(name, role, backend).map(done)
+        } else if request.auth_user_get.is_some() {
+            store.user_get(name, &auth_info)
+        } else if request.auth_user_revoke_role.is_some() {
+            store.user_revoke_role(name, role, backend).map(done)
+        } else if request.auth_role_add.is_some() {
+            store.role_add(name, backend).map(done)
         } else if let Some(asked) = &request.auth_role_grant_permission {
-            store.role_grant_permission(asked, backend).map(done)
-        } else if let Some(asked) = &request.auth_role_get {
-            store.role_get(&asked.role, &auth_info)
+            store.role_grant_permission(name, asked, backend).map(done)
+        } else if request.auth_role_get.is_some() {
+            store.role_get(name, &auth_info)
         } else if let Some(asked) = &request.auth_role_revoke_permission {
-            store.role_revoke_permission(asked, backend).map(done)
-        } else if let Some(asked) = &request.auth_role_delete {
-            store.role_delete(&asked.role, backend).map(done)
+            store.role_revoke_permission(name, asked, backend).map(done)
+        } else if request.auth_role_delete.is_some() {
+            store.role_delete(name, backend).map(done)
         } else if request.auth_user_list.is_some() {
             Ok(store.user_list())
         } else if request.auth_role_list.is_some() {

@@ -1,9 +1,8 @@
-//! Drops the fields of an entry that etcd ignores, and escapes its strings that are not UTF-8.
+//! Drops the fields of an entry that etcd ignores, and replaces what is not UTF-8 in its strings.
 //!
 //! etcd keeps the fields of a request that it does not know, and proposes them with the request. For etcd 3.7, a field with the
 //! wrong wire type is such a field. prost refuses it, and also unknown groups that are nested deeply.
 
-use ferrite_proto::raw_text::escape;
 use prost::encoding::encode_varint;
 
 /// The fields of a message by their numbers.
@@ -29,10 +28,38 @@ const FIXED_32: u64 = 5;
 /// Returns the request of an entry with only the fields of the schema. Returns `None` if the data are no protobuf message, or
 /// nest more than `depth` messages.
 pub(crate) fn known_fields(data: &[u8], depth: usize) -> Option<Vec<u8>> {
-    keep_known(data, &ETCDSERVERPB_INTERNAL_RAFT_REQUEST, depth)
+    keep_known(
+        data,
+        &ETCDSERVERPB_INTERNAL_RAFT_REQUEST,
+        depth,
+        &mut |_, _| (),
+    )
 }
 
-fn keep_known(mut data: &[u8], fields: &Fields, depth: usize) -> Option<Vec<u8>> {
+/// Returns the original bytes of the string with this field number, in the entry of a request about users or roles.
+pub(crate) fn original_string(data: &[u8], number: u64) -> &[u8] {
+    // The entry, its request, and the request's permission or options.
+    const DEPTH: usize = 3;
+    let mut found: &[u8] = &[];
+    keep_known(
+        data,
+        &ETCDSERVERPB_INTERNAL_RAFT_REQUEST,
+        DEPTH,
+        &mut |of, bytes| {
+            if of == number {
+                found = bytes;
+            }
+        },
+    );
+    found
+}
+
+fn keep_known<'a>(
+    mut data: &'a [u8],
+    fields: &Fields,
+    depth: usize,
+    note_string: &mut impl FnMut(u64, &'a [u8]),
+) -> Option<Vec<u8>> {
     let below = depth.checked_sub(1)?;
     let mut kept = Vec::new();
     // No message of the schema has a group, so all fields inside one are unknown.
@@ -63,10 +90,15 @@ fn keep_known(mut data: &[u8], fields: &Fields, depth: usize) -> Option<Vec<u8>>
                 kept.extend_from_slice(&start[..start.len() - data.len()]);
             }
             (Some((_, Kind::Message(inner))), LENGTH_DELIMITED) => {
-                put_field(key, &keep_known(content, inner, below)?, &mut kept);
+                put_field(
+                    key,
+                    &keep_known(content, inner, below, note_string)?,
+                    &mut kept,
+                );
             }
             (Some((_, Kind::Text)), LENGTH_DELIMITED) => {
-                put_field(key, escape(content).as_bytes(), &mut kept);
+                note_string(number, content);
+                put_field(key, String::from_utf8_lossy(content).as_bytes(), &mut kept);
             }
             _ => {}
         }

@@ -4,6 +4,8 @@
 //! stored in the buckets `auth`, `authUsers` and `authRoles` in etcd's format. [`State`] checks permissions; serving
 //! threads read it through a [`View`]. This crate does not handle tokens.
 //!
+//! Names are bytes, because etcd up to 3.6 takes names that are not UTF-8.
+//!
 //! Nothing here reads a clock or uses randomness: salts are arguments.
 
 mod check;
@@ -31,8 +33,8 @@ pub const NAME_BYTES_MAX: usize = 32_768;
 ///
 /// # Errors
 /// [`Error::NameTooLong`].
-pub fn check_name_length(name: &str) -> Result<(), Error> {
-    (ferrite_proto::raw_text::unescape(name).len() <= NAME_BYTES_MAX)
+pub fn check_name_length(name: &[u8]) -> Result<(), Error> {
+    (name.len() <= NAME_BYTES_MAX)
         .then_some(())
         .ok_or(Error::NameTooLong)
 }

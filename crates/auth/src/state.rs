@@ -1,12 +1,13 @@
 //! The current users and roles, whether authentication is enabled, and the permission checks.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bytes::Bytes;
 use ferrite_proto::authpb::{self, permission::Type};
-use ferrite_proto::raw_text::is_escaped;
 use parking_lot::RwLock;
 
 use crate::key_ranges::KeyRanges;
@@ -16,9 +17,16 @@ use crate::{Error, ROOT};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AuthInfo {
     /// The user name; empty without authentication.
-    pub username: String,
+    pub username: Bytes,
     /// The auth revision; 0 without authentication.
     pub revision: u64,
+}
+
+impl AuthInfo {
+    /// The user name as text. That of a client of this member is always UTF-8.
+    pub fn name(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.username)
+    }
 }
 
 /// A user with the combined permissions of its roles.
@@ -31,7 +39,7 @@ pub(crate) struct User {
 }
 
 impl User {
-    pub(crate) fn new(record: authpb::User, roles: &BTreeMap<String, authpb::Role>) -> Self {
+    pub(crate) fn new(record: authpb::User, roles: &BTreeMap<Bytes, authpb::Role>) -> Self {
         let granted: Vec<&authpb::Permission> = record
             .roles
             .iter()
@@ -50,7 +58,7 @@ impl User {
             )
         };
         User {
-            root: has_role(&record.roles, ROOT),
+            root: has_role(&record.roles, ROOT.as_bytes()),
             read: spans(Type::Read),
             write: spans(Type::Write),
             record,
@@ -59,8 +67,8 @@ impl User {
 }
 
 /// Uses a binary search: the roles are sorted.
-pub(crate) fn has_role(roles: &[String], name: &str) -> bool {
-    let at = roles.partition_point(|role| role.as_str() < name);
+pub(crate) fn has_role(roles: &[Bytes], name: &[u8]) -> bool {
+    let at = roles.partition_point(|role| role.as_ref() < name);
     roles.get(at).is_some_and(|role| role == name)
 }
 
@@ -68,7 +76,7 @@ pub(crate) fn has_role(roles: &[String], name: &str) -> bool {
 #[derive(Debug, Clone)]
 pub struct Credentials {
     /// The password hash.
-    pub hashed: bytes::Bytes,
+    pub hashed: Bytes,
     /// The auth revision at which it was read.
     pub revision: u64,
 }
@@ -78,10 +86,10 @@ pub struct Credentials {
 pub struct State {
     pub(crate) enabled: bool,
     pub(crate) revision: u64,
-    pub(crate) users: BTreeMap<String, Arc<User>>,
-    pub(crate) roles: BTreeMap<String, authpb::Role>,
+    pub(crate) users: BTreeMap<Bytes, Arc<User>>,
+    pub(crate) roles: BTreeMap<Bytes, authpb::Role>,
     /// For each user, the auth revision before which its simple tokens are invalid. Like the tokens, it is not stored.
-    pub(crate) tokens_from: BTreeMap<String, u64>,
+    pub(crate) tokens_from: BTreeMap<Bytes, u64>,
 }
 
 /// Shows only what is replicated.
@@ -110,8 +118,8 @@ impl State {
     /// Whether a simple token that a user got at this auth revision is valid. A token ends with its user, with the user's
     /// password, and when authentication is disabled. It thus ends in the same step in which the auth revision changes.
     pub fn accepts_token(&self, user: &str, assigned_at: u64) -> bool {
-        self.users.contains_key(user)
-            && (self.tokens_from.get(user)).is_none_or(|from| assigned_at >= *from)
+        self.users.contains_key(user.as_bytes())
+            && (self.tokens_from.get(user.as_bytes())).is_none_or(|from| assigned_at >= *from)
     }
 
     /// Returns the password hash of a user.
@@ -122,9 +130,11 @@ impl State {
         if !self.enabled {
             return Err(Error::NotEnabled);
         }
-        // No client can name a user whose name is not UTF-8, so it must not log in by the escaped form either.
-        let user = self.users.get(name).filter(|_| !is_escaped(name));
-        let record = &user.ok_or(Error::AuthFailed)?.record;
+        let record = &self
+            .users
+            .get(name.as_bytes())
+            .ok_or(Error::AuthFailed)?
+            .record;
         if record.options.is_some_and(|options| options.no_password) {
             return Err(Error::NoPasswordUser);
         }
@@ -208,7 +218,7 @@ impl State {
     }
 
     /// Whether a user exists and has a role.
-    pub fn has_role(&self, user: &str, role: &str) -> bool {
+    pub fn has_role(&self, user: &[u8], role: &[u8]) -> bool {
         self.users
             .get(user)
             .is_some_and(|user| user.record.roles.iter().any(|held| held == role))

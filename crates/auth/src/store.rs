@@ -8,7 +8,6 @@ use ferrite_mvcc::schema::Bucket;
 use ferrite_mvcc::{Backend, ReadError};
 use ferrite_proto::authpb::{self, Permission, UserAddOptions, permission::Type};
 use ferrite_proto::etcdserverpb as pb;
-use ferrite_proto::raw_text::{escape, unescape};
 use prost::{DecodeError, Message};
 use sha1::{Digest, Sha1};
 
@@ -53,6 +52,8 @@ pub enum AuthResponse {
 
 /// The users and roles of the cluster. Every change is also written to the database. Owned by the thread that applies
 /// requests.
+///
+/// Names are arguments of their own, because a decoded request has U+FFFD in place of bytes that are not UTF-8.
 #[derive(Debug, Default)]
 pub struct Store {
     view: View,
@@ -132,8 +133,11 @@ impl Store {
             if state.enabled {
                 return Ok(());
             }
-            let root = state.users.get(ROOT).ok_or(Error::RootUserNotExist)?;
-            if !has_role(&root.record.roles, ROOT) {
+            let root = state
+                .users
+                .get(ROOT.as_bytes())
+                .ok_or(Error::RootUserNotExist)?;
+            if !has_role(&root.record.roles, ROOT.as_bytes()) {
                 return Err(Error::RootRoleNotExist);
             }
             state.enabled = true;
@@ -194,16 +198,17 @@ impl Store {
     /// [`Error::UserEmpty`], [`Error::NameTooLong`], [`Error::UserAlreadyExist`], [`Error::NoPasswordUser`].
     pub fn user_add(
         &mut self,
+        name: &[u8],
         request: &pb::AuthUserAddRequest,
         index: u64,
         backend: &Backend,
     ) -> Result<(), Error> {
-        if request.name.is_empty() {
+        if name.is_empty() {
             return Err(Error::UserEmpty);
         }
-        check_name_length(&request.name)?;
+        check_name_length(name)?;
         self.view.change(|state| {
-            if state.users.contains_key(&request.name) {
+            if state.users.contains_key(name) {
                 return Err(Error::UserAlreadyExist);
             }
             let options = request
@@ -212,22 +217,17 @@ impl Store {
             let password = if options.no_password {
                 Bytes::new()
             } else {
-                select_password(
-                    &request.name,
-                    &request.password,
-                    &request.hashed_password,
-                    index,
-                )?
+                select_password(name, &request.password, &request.hashed_password, index)?
             };
             let record = authpb::User {
-                name: copied(&unescape(&request.name)),
+                name: copied(name),
                 password,
                 roles: Vec::new(),
                 options: Some(options),
             };
             put_user(state, record, backend);
             next_revision(state, backend);
-            (state.tokens_from).insert(request.name.clone(), state.revision);
+            (state.tokens_from).insert(copied(name), state.revision);
             Ok(())
         })
     }
@@ -236,14 +236,14 @@ impl Store {
     ///
     /// # Errors
     /// [`Error::InvalidManagement`] for root while authentication is enabled, [`Error::UserNotFound`].
-    pub fn user_delete(&mut self, name: &str, backend: &Backend) -> Result<(), Error> {
+    pub fn user_delete(&mut self, name: &[u8], backend: &Backend) -> Result<(), Error> {
         self.view.change(|state| {
-            if state.enabled && name == ROOT {
+            if state.enabled && name == ROOT.as_bytes() {
                 return Err(Error::InvalidManagement);
             }
             state.users.remove(name).ok_or(Error::UserNotFound)?;
             state.tokens_from.remove(name);
-            backend.delete(Bucket::AuthUsers, &unescape(name));
+            backend.delete(Bucket::AuthUsers, name);
             next_revision(state, backend);
             Ok(())
         })
@@ -255,26 +255,22 @@ impl Store {
     /// [`Error::UserNotFound`], [`Error::NoPasswordUser`].
     pub fn user_change_password(
         &mut self,
+        name: &[u8],
         request: &pb::AuthUserChangePasswordRequest,
         index: u64,
         backend: &Backend,
     ) -> Result<(), Error> {
         self.view.change(|state| {
-            let user = state.users.get(&request.name).ok_or(Error::UserNotFound)?;
+            let user = state.users.get(name).ok_or(Error::UserNotFound)?;
             let mut record = user.record.clone();
             record.password = if record.options.is_some_and(|options| options.no_password) {
                 Bytes::new()
             } else {
-                select_password(
-                    &request.name,
-                    &request.password,
-                    &request.hashed_password,
-                    index,
-                )?
+                select_password(name, &request.password, &request.hashed_password, index)?
             };
             put_user(state, record, backend);
             next_revision(state, backend);
-            (state.tokens_from).insert(request.name.clone(), state.revision);
+            (state.tokens_from).insert(copied(name), state.revision);
             Ok(())
         })
     }
@@ -285,19 +281,20 @@ impl Store {
     /// [`Error::UserNotFound`], [`Error::RoleNotFound`].
     pub fn user_grant_role(
         &mut self,
-        request: &pb::AuthUserGrantRoleRequest,
+        name: &[u8],
+        role: &[u8],
         backend: &Backend,
     ) -> Result<(), Error> {
         self.view.change(|state| {
-            let user = state.users.get(&request.user).ok_or(Error::UserNotFound)?;
-            if request.role != ROOT && !state.roles.contains_key(&request.role) {
+            let user = state.users.get(name).ok_or(Error::UserNotFound)?;
+            if role != ROOT.as_bytes() && !state.roles.contains_key(role) {
                 return Err(Error::RoleNotFound);
             }
-            if has_role(&user.record.roles, &request.role) {
+            if has_role(&user.record.roles, role) {
                 return Ok(());
             }
             let mut record = user.record.clone();
-            record.roles.push(request.role.clone());
+            record.roles.push(copied(role));
             record.roles.sort();
             put_user(state, record, backend);
             next_revision(state, backend);
@@ -312,15 +309,16 @@ impl Store {
     /// [`Error::UserNotFound`], [`Error::RoleNotGranted`].
     pub fn user_revoke_role(
         &mut self,
-        request: &pb::AuthUserRevokeRoleRequest,
+        name: &[u8],
+        role: &[u8],
         backend: &Backend,
     ) -> Result<(), Error> {
         self.view.change(|state| {
-            if state.enabled && request.name == ROOT && request.role == ROOT {
+            if state.enabled && name == ROOT.as_bytes() && role == ROOT.as_bytes() {
                 return Err(Error::InvalidManagement);
             }
-            let user = state.users.get(&request.name).ok_or(Error::UserNotFound)?;
-            let record = without_role(&user.record, &request.role).ok_or(Error::RoleNotGranted)?;
+            let user = state.users.get(name).ok_or(Error::UserNotFound)?;
+            let record = without_role(&user.record, role).ok_or(Error::RoleNotGranted)?;
             put_user(state, record, backend);
             next_revision(state, backend);
             Ok(())
@@ -331,7 +329,7 @@ impl Store {
     ///
     /// # Errors
     /// The same as for [`State::is_admin_permitted`] if it is another user; [`Error::UserNotFound`].
-    pub fn user_get(&self, name: &str, auth_info: &AuthInfo) -> Result<AuthResponse, Error> {
+    pub fn user_get(&self, name: &[u8], auth_info: &AuthInfo) -> Result<AuthResponse, Error> {
         let state = self.view.state();
         if name != auth_info.username {
             state.is_admin_permitted(auth_info)?;
@@ -349,7 +347,7 @@ impl Store {
     ///
     /// # Errors
     /// [`Error::RoleEmpty`], [`Error::NameTooLong`], [`Error::RoleAlreadyExist`].
-    pub fn role_add(&mut self, name: &str, backend: &Backend) -> Result<(), Error> {
+    pub fn role_add(&mut self, name: &[u8], backend: &Backend) -> Result<(), Error> {
         if name.is_empty() {
             return Err(Error::RoleEmpty);
         }
@@ -359,7 +357,7 @@ impl Store {
                 return Err(Error::RoleAlreadyExist);
             }
             let record = authpb::Role {
-                name: copied(&unescape(name)),
+                name: copied(name),
                 key_permission: Vec::new(),
             };
             put_role(state, name, record, backend);
@@ -372,13 +370,13 @@ impl Store {
     ///
     /// # Errors
     /// [`Error::InvalidManagement`] for root while authentication is enabled, [`Error::RoleNotFound`].
-    pub fn role_delete(&mut self, name: &str, backend: &Backend) -> Result<(), Error> {
+    pub fn role_delete(&mut self, name: &[u8], backend: &Backend) -> Result<(), Error> {
         self.view.change(|state| {
-            if state.enabled && name == ROOT {
+            if state.enabled && name == ROOT.as_bytes() {
                 return Err(Error::InvalidManagement);
             }
             state.roles.remove(name).ok_or(Error::RoleNotFound)?;
-            backend.delete(Bucket::AuthRoles, &unescape(name));
+            backend.delete(Bucket::AuthRoles, name);
             let changed: Vec<authpb::User> = state
                 .users
                 .values()
@@ -396,13 +394,13 @@ impl Store {
     ///
     /// # Errors
     /// The same as for [`State::is_admin_permitted`] if the user does not have the role; [`Error::RoleNotFound`].
-    pub fn role_get(&self, name: &str, auth_info: &AuthInfo) -> Result<AuthResponse, Error> {
+    pub fn role_get(&self, name: &[u8], auth_info: &AuthInfo) -> Result<AuthResponse, Error> {
         let state = self.view.state();
         if !state.has_role(&auth_info.username, name) {
             state.is_admin_permitted(auth_info)?;
         }
         let role = state.roles.get(name).ok_or(Error::RoleNotFound)?;
-        if name == ROOT {
+        if name == ROOT.as_bytes() {
             return Ok(AuthResponse::Permissions(vec![Permission {
                 perm_type: Type::Readwrite as i32,
                 key: Bytes::new(),
@@ -423,6 +421,7 @@ impl Store {
     /// [`Error::PermissionNotGiven`], [`Error::InvalidManagement`] for an invalid range, [`Error::RoleNotFound`].
     pub fn role_grant_permission(
         &mut self,
+        name: &[u8],
         request: &pb::AuthRoleGrantPermissionRequest,
         backend: &Backend,
     ) -> Result<(), Error> {
@@ -431,11 +430,7 @@ impl Store {
             return Err(Error::InvalidManagement);
         }
         self.view.change(|state| {
-            let mut role = state
-                .roles
-                .get(&request.name)
-                .ok_or(Error::RoleNotFound)?
-                .clone();
+            let mut role = state.roles.get(name).ok_or(Error::RoleNotFound)?.clone();
             let held = &mut role.key_permission;
             // Compare only the first permission with the same key, as etcd does: in a mixed cluster, all members must
             // store the same records.
@@ -453,7 +448,7 @@ impl Store {
                     permission_order::insert(held, added, |a, b| a.key < b.key);
                 }
             }
-            put_role(state, &request.name, role, backend);
+            put_role(state, name, role, backend);
             next_revision(state, backend);
             Ok(())
         })
@@ -465,11 +460,12 @@ impl Store {
     /// [`Error::RoleNotFound`], [`Error::PermissionNotGranted`].
     pub fn role_revoke_permission(
         &mut self,
+        name: &[u8],
         request: &pb::AuthRoleRevokePermissionRequest,
         backend: &Backend,
     ) -> Result<(), Error> {
         self.view.change(|state| {
-            let role = state.roles.get(&request.role).ok_or(Error::RoleNotFound)?;
+            let role = state.roles.get(name).ok_or(Error::RoleNotFound)?;
             let mut left = role.clone();
             left.key_permission.retain(|permission| {
                 permission.key != request.key || permission.range_end != request.range_end
@@ -477,7 +473,7 @@ impl Store {
             if left.key_permission.len() == role.key_permission.len() {
                 return Err(Error::PermissionNotGranted);
             }
-            put_role(state, &request.role, left, backend);
+            put_role(state, name, left, backend);
             next_revision(state, backend);
             Ok(())
         })
@@ -490,7 +486,7 @@ fn records<T>(
     bucket: Bucket,
     decode: impl Fn(&[u8]) -> Result<T, DecodeError>,
     name_of: impl Fn(&T) -> &Bytes,
-) -> Result<BTreeMap<String, T>, ReadError> {
+) -> Result<BTreeMap<Bytes, T>, ReadError> {
     let mut found = BTreeMap::new();
     backend.view().decode_all(bucket, |key, value| {
         let record = decode(value)?;
@@ -498,15 +494,15 @@ fn records<T>(
         if name_of(&record) != key {
             std::str::from_utf8(key)?;
         }
-        found.insert(escape(key).into_owned(), record);
+        found.insert(copied(key), record);
         Ok(())
     })?;
     Ok(found)
 }
 
 /// Returns names for a response, in which U+FFFD replaces what is not UTF-8.
-fn listed<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<String> {
-    let shown = |name: &String| String::from_utf8_lossy(&unescape(name)).into_owned();
+fn listed<'a>(names: impl IntoIterator<Item = &'a Bytes>) -> Vec<String> {
+    let shown = |name: &Bytes| String::from_utf8_lossy(name).into_owned();
     names.into_iter().map(shown).collect()
 }
 
@@ -521,16 +517,16 @@ fn next_revision(state: &mut State, backend: &Backend) {
 }
 
 fn put_user(state: &mut State, record: authpb::User, backend: &Backend) {
-    backend.put(Bucket::AuthUsers, &record.name, &record.encode_stored());
-    let name = escape(&record.name).into_owned();
+    backend.put(Bucket::AuthUsers, &record.name, &record.encode_to_vec());
+    let name = record.name.clone();
     let user = User::new(record, &state.roles);
     state.users.insert(name, Arc::new(user));
 }
 
 /// Stores a role, and updates the permissions of the users that have it.
-fn put_role(state: &mut State, name: &str, record: authpb::Role, backend: &Backend) {
-    backend.put(Bucket::AuthRoles, &unescape(name), &record.encode_to_vec());
-    state.roles.insert(name.to_owned(), record);
+fn put_role(state: &mut State, name: &[u8], record: authpb::Role, backend: &Backend) {
+    backend.put(Bucket::AuthRoles, name, &record.encode_to_vec());
+    state.roles.insert(copied(name), record);
     for user in state.users.values_mut() {
         if user.record.roles.iter().any(|role| role == name) {
             *user = Arc::new(User::new(user.record.clone(), &state.roles));
@@ -539,7 +535,7 @@ fn put_role(state: &mut State, name: &str, record: authpb::Role, backend: &Backe
 }
 
 /// Returns the user's record without a role; `None` if the user does not have the role.
-fn without_role(record: &authpb::User, role: &str) -> Option<authpb::User> {
+fn without_role(record: &authpb::User, role: &[u8]) -> Option<authpb::User> {
     let mut left = record.clone();
     left.roles.retain(|held| held != role);
     (left.roles.len() < record.roles.len()).then_some(left)
@@ -548,7 +544,7 @@ fn without_role(record: &authpb::User, role: &str) -> Option<authpb::User> {
 /// Returns the password hash to store. Requests contain it in base64. Requests in logs of etcd before 3.5 contain the
 /// password itself. Its salt is then derived from values that are unique to the entry, because it must be the same on
 /// every member and need not be secret.
-fn select_password(name: &str, password: &str, hashed: &str, index: u64) -> Result<Bytes, Error> {
+fn select_password(name: &[u8], password: &str, hashed: &str, index: u64) -> Result<Bytes, Error> {
     if password.is_empty() || !hashed.is_empty() {
         return match password::from_request(hashed) {
             Some(hash) => Ok(hash.into()),
@@ -561,7 +557,7 @@ fn select_password(name: &str, password: &str, hashed: &str, index: u64) -> Resu
     let digest: [u8; 20] = digest.finalize().into();
     let mut salt = [0; SALT_LEN];
     salt.copy_from_slice(&digest[..SALT_LEN]);
-    match password::hash(&unescape(password), password::COST_DEFAULT, salt) {
+    match password::hash(password.as_bytes(), password::COST_DEFAULT, salt) {
         Ok(hash) => Ok(hash.into()),
         Err(_) => Err(Error::NoPasswordUser),
     }

@@ -35,35 +35,30 @@ impl Fixture {
             hashed_password: "aGFzaA==".into(),
             ..Default::default()
         };
-        self.store.user_add(&request, 1, &self.backend)
+        self.store
+            .user_add(request.name.as_bytes(), &request, 1, &self.backend)
     }
 
     fn grant(&mut self, user: &str, role: &str) -> Result<(), Error> {
-        let request = pb::AuthUserGrantRoleRequest {
-            user: user.into(),
-            role: role.into(),
-        };
-        self.store.user_grant_role(&request, &self.backend)
+        self.store
+            .user_grant_role(user.as_bytes(), role.as_bytes(), &self.backend)
     }
 
     fn revoke(&mut self, name: &str, role: &str) -> Result<(), Error> {
-        let request = pb::AuthUserRevokeRoleRequest {
-            name: name.into(),
-            role: role.into(),
-        };
-        self.store.user_revoke_role(&request, &self.backend)
+        self.store
+            .user_revoke_role(name.as_bytes(), role.as_bytes(), &self.backend)
     }
 
     fn role(&mut self, name: &str) -> Result<(), Error> {
-        self.store.role_add(name, &self.backend)
+        self.store.role_add(name.as_bytes(), &self.backend)
     }
 
     fn delete_user(&mut self, name: &str) -> Result<(), Error> {
-        self.store.user_delete(name, &self.backend)
+        self.store.user_delete(name.as_bytes(), &self.backend)
     }
 
     fn delete_role(&mut self, name: &str) -> Result<(), Error> {
-        self.store.role_delete(name, &self.backend)
+        self.store.role_delete(name.as_bytes(), &self.backend)
     }
 
     fn permit(&mut self, role: &str, kind: Type, key: &str, end: &str) -> Result<(), Error> {
@@ -75,7 +70,8 @@ impl Fixture {
                 range_end: end.to_owned().into(),
             }),
         };
-        self.store.role_grant_permission(&request, &self.backend)
+        self.store
+            .role_grant_permission(request.name.as_bytes(), &request, &self.backend)
     }
 
     fn forbid(&mut self, role: &str, key: &str, end: &str) -> Result<(), Error> {
@@ -84,11 +80,13 @@ impl Fixture {
             key: key.to_owned().into(),
             range_end: end.to_owned().into(),
         };
-        self.store.role_revoke_permission(&request, &self.backend)
+        self.store
+            .role_revoke_permission(role.as_bytes(), &request, &self.backend)
     }
 
     fn permissions(&self, role: &str) -> Vec<(i32, String, String)> {
-        let Ok(AuthResponse::Permissions(all)) = self.store.role_get(role, &root(&self.store))
+        let Ok(AuthResponse::Permissions(all)) =
+            self.store.role_get(role.as_bytes(), &root(&self.store))
         else {
             panic!("no such role");
         };
@@ -126,7 +124,7 @@ impl Fixture {
 
 fn who(store: &Store, name: &str) -> AuthInfo {
     AuthInfo {
-        username: name.into(),
+        username: name.to_owned().into(),
         revision: store.view().revision(),
     }
 }
@@ -202,7 +200,8 @@ fn permission_grants_are_validated_sorted_and_replaced() {
         perm: None,
     };
     assert_eq!(
-        f.store.role_grant_permission(&nothing, &f.backend),
+        f.store
+            .role_grant_permission(nothing.name.as_bytes(), &nothing, &f.backend),
         Err(Error::PermissionNotGiven)
     );
     for (key, end) in [("b", "a"), ("b", "b"), ("", "a")] {
@@ -227,7 +226,7 @@ fn permission_grants_are_validated_sorted_and_replaced() {
 fn the_root_role_lists_full_access_once_it_exists() {
     let mut f = Fixture::on();
     assert_eq!(
-        f.store.role_get("root", &root(&f.store)),
+        f.store.role_get(b"root", &root(&f.store)),
         Err(Error::RoleNotFound)
     );
     f.role("root").unwrap();
@@ -244,20 +243,20 @@ fn users_may_read_their_own_user_and_roles() {
     f.grant("u", "mine").unwrap();
     let u = who(&f.store, "u");
     assert_eq!(
-        f.store.user_get("u", &u),
+        f.store.user_get(b"u", &u),
         Ok(AuthResponse::Roles(vec!["mine".into()]))
     );
-    assert_eq!(f.store.user_get("v", &u), Err(Error::PermissionDenied));
+    assert_eq!(f.store.user_get(b"v", &u), Err(Error::PermissionDenied));
     assert_eq!(
-        f.store.role_get("mine", &u),
+        f.store.role_get(b"mine", &u),
         Ok(AuthResponse::Permissions(vec![]))
     );
-    assert_eq!(f.store.role_get("other", &u), Err(Error::PermissionDenied));
+    assert_eq!(f.store.role_get(b"other", &u), Err(Error::PermissionDenied));
     let nobody = AuthInfo::default();
-    assert_eq!(f.store.user_get("v", &nobody), Err(Error::UserEmpty));
-    assert_eq!(f.store.user_get("", &nobody), Err(Error::UserNotFound));
+    assert_eq!(f.store.user_get(b"v", &nobody), Err(Error::UserEmpty));
+    assert_eq!(f.store.user_get(b"", &nobody), Err(Error::UserNotFound));
     assert_eq!(
-        f.store.user_get("v", &who(&f.store, "ghost")),
+        f.store.user_get(b"v", &who(&f.store, "ghost")),
         Err(Error::UserNotFound)
     );
 }
@@ -393,7 +392,8 @@ fn a_transaction_needs_permission_for_every_operation() {
 fn password_hashes_are_stored_as_sent_and_are_optional() {
     let mut f = Fixture::on();
     let add = |f: &mut Fixture, request: pb::AuthUserAddRequest| {
-        f.store.user_add(&request, 77, &f.backend)
+        f.store
+            .user_add(request.name.as_bytes(), &request, 77, &f.backend)
     };
     let no_password = pb::AuthUserAddRequest {
         name: "cert".into(),
@@ -445,7 +445,8 @@ fn password_hashes_are_stored_as_sent_and_are_optional() {
             hashed_password: hashed.into(),
             ..Default::default()
         };
-        f.store.user_change_password(&request, 78, &f.backend)
+        f.store
+            .user_change_password(request.name.as_bytes(), &request, 78, &f.backend)
     };
     change(&mut f, "old", "bmV3").unwrap();
     change(&mut f, "cert", "bmV3").unwrap();
@@ -516,7 +517,7 @@ fn a_snapshot_ends_the_tokens_of_the_users_that_it_changes() {
     };
     other
         .store
-        .user_change_password(&request, 1, &other.backend)
+        .user_change_password(request.name.as_bytes(), &request, 1, &other.backend)
         .unwrap();
     let view = f.store.view().clone();
     let assigned_at = view.revision();
@@ -543,7 +544,7 @@ fn tokens_end_with_their_user_its_password_and_authentication() {
     let view = f.store.view().clone();
     let assigned_at = view.revision();
     let is_valid = |name| view.state().accepts_token(name, assigned_at);
-    f.store.user_delete("returns", &f.backend).unwrap();
+    f.store.user_delete(b"returns", &f.backend).unwrap();
     assert_eq!(names.map(is_valid), [false, true, true]);
     f.add("returns").unwrap();
     let request = pb::AuthUserChangePasswordRequest {
@@ -551,7 +552,9 @@ fn tokens_end_with_their_user_its_password_and_authentication() {
         hashed_password: "bmV3".into(),
         ..Default::default()
     };
-    (f.store.user_change_password(&request, 1, &f.backend)).unwrap();
+    (f.store
+        .user_change_password(request.name.as_bytes(), &request, 1, &f.backend))
+    .unwrap();
     assert_eq!(names.map(is_valid), [false, false, true]);
     f.store.disable(&f.backend);
     f.store.enable(&f.backend).unwrap();

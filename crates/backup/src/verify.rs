@@ -163,22 +163,29 @@ async fn auth_differences(tx: &ReadTx, client: &Client) -> Result<Vec<String>, E
     let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
     database::scan(tx, Bucket::AuthUsers, |name, value| {
         let user = User::decode_stored(value).map_err(|it| database::damaged(it.to_string()))?;
-        saved_users.insert(text(name), user.roles);
+        saved_users.insert(
+            text(name),
+            Vec::from_iter(user.roles.iter().map(|it| text(it))),
+        );
         Ok(())
     })?;
     database::scan(tx, Bucket::AuthRoles, |name, value| {
         saved_roles.insert(text(name), database::decode::<Role>(value)?.key_permission);
         Ok(())
     })?;
+    // No request can name a user or a role whose name is not UTF-8. Only the auth revision shows their changes.
+    let is_readable = |name: &String| !name.contains(char::REPLACEMENT_CHARACTER);
+    saved_users.retain(|name, _| is_readable(name));
+    saved_roles.retain(|name, _| is_readable(name));
     let (mut users, mut roles) = (BTreeMap::new(), BTreeMap::new());
     let listed = client.auth().user_list(pb::AuthUserListRequest {}).await?;
-    for name in listed.into_inner().users {
+    for name in listed.into_inner().users.into_iter().filter(is_readable) {
         let request = pb::AuthUserGetRequest { name: name.clone() };
         let user = client.auth().user_get(request).await?;
         users.insert(name, user.into_inner().roles);
     }
     let listed = client.auth().role_list(pb::AuthRoleListRequest {}).await?;
-    for name in listed.into_inner().roles {
+    for name in listed.into_inner().roles.into_iter().filter(is_readable) {
         let request = pb::AuthRoleGetRequest { role: name.clone() };
         let role = client.auth().role_get(request).await?;
         roles.insert(name, role.into_inner().perm);

@@ -12,7 +12,6 @@ mod entry;
 mod load;
 pub mod loggable;
 mod numbers;
-pub mod raw_text;
 mod stored_user;
 pub mod typed_fields;
 pub mod usage;

@@ -265,7 +265,7 @@ pub fn txn(txn: &pb::TxnRequest) -> String {
 fn header_text(header: &pb::RequestHeader) -> Text {
     text(|text| {
         text.number("ID", header.id);
-        text.bytes("username", header.username.as_bytes());
+        text.bytes("username", &header.username);
         text.number("auth_revision", header.auth_revision);
     })
 }

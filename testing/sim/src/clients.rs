@@ -259,7 +259,7 @@ impl World {
             let user = ["root", "u0", "u1"][self.rng.below(3)];
             return RequestHeader {
                 id,
-                username: user.into(),
+                username: user.to_owned().into(),
                 // Sometimes the user was authenticated before the last change of users and roles.
                 auth_revision: view.revision() - u64::from(self.rng.per_mille(30)),
             };

@@ -98,7 +98,7 @@ static ETCDSERVERPB_LEASE_CHECKPOINT_REQUEST: Fields = Fields(&[
 
 static ETCDSERVERPB_REQUEST_HEADER: Fields = Fields(&[
     (1, Kind::Varint),
-    (2, Kind::Text),
+    (2, Kind::Bytes),
     (3, Kind::Varint),
 ]);
 

@@ -26,7 +26,7 @@ pub fn internal_request_header(id: u64, auth: &AuthView) -> RequestHeader {
     if auth.enabled() {
         RequestHeader {
             id,
-            username: ROOT.to_owned(),
+            username: ROOT.into(),
             auth_revision: ANY_AUTH_REVISION,
         }
     } else {

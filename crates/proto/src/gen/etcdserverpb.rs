@@ -1090,8 +1090,9 @@ pub struct Metadata {
 pub struct RequestHeader {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    #[prost(string, tag = "2")]
-    pub username: ::prost::alloc::string::String,
+    /// A string in etcd, which up to 3.6 need not be UTF-8.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub username: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "3")]
     pub auth_revision: u64,
 }

@@ -170,14 +170,17 @@ impl Authenticator {
                 TokenProvider::Jwt(jwt) => jwt.verify(token, unix_seconds()),
             };
             return match found {
-                Some((username, revision)) => Ok(Some(AuthInfo { username, revision })),
+                Some((username, revision)) => Ok(Some(AuthInfo {
+                    username: username.into(),
+                    revision,
+                })),
                 // The token has ended together with authentication.
                 None if !auth.enabled() => Ok(None),
                 None => Err(refused(AuthError::InvalidToken)),
             };
         }
         Ok(caller.certificate.as_ref().map(|name| AuthInfo {
-            username: name.0.to_string(),
+            username: name.0.to_string().into(),
             revision: auth.revision(),
         }))
     }

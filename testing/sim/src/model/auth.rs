@@ -74,12 +74,15 @@ impl Auth {
     }
 
     fn is_admin(&self, header: &RequestHeader) -> Result<(), String> {
-        if !self.enabled || self.is_root(&header.username) {
+        if !self.enabled || self.is_root(&String::from_utf8_lossy(&header.username)) {
             return Ok(());
         }
         Err(if header.username.is_empty() {
             "UserEmpty"
-        } else if self.users.contains_key(&header.username) {
+        } else if self
+            .users
+            .contains_key(&*String::from_utf8_lossy(&header.username))
+        {
             "PermissionDenied"
         } else {
             "UserNotFound"
@@ -104,7 +107,7 @@ impl Auth {
         if header.auth_revision < self.revision {
             return Err("OldRevision".into());
         }
-        let Some(roles) = self.users.get(&header.username) else {
+        let Some(roles) = self.users.get(&*String::from_utf8_lossy(&header.username)) else {
             return Err("PermissionDenied".into());
         };
         if roles.contains(ROOT) {

@@ -45,7 +45,7 @@ impl LocalMember {
     async fn auth_info(&self, caller: &Caller) -> Result<Option<AuthInfo>, Error> {
         let auth_info = self.authenticator.auth_info(&self.node, caller).await?;
         if let Some(auth_info) = &auth_info {
-            caller.record().set_user(&auth_info.username);
+            caller.record().set_user(&auth_info.name());
         }
         Ok(auth_info)
     }
@@ -232,7 +232,7 @@ impl LocalMember {
                 return Ok(Reservation::default());
             }
             caller.record().enter(Stage::Limits);
-            limiter.admit(&auth_info.username, demand).await
+            limiter.admit(&auth_info.name(), demand).await
         })
         .await
     }

@@ -65,7 +65,7 @@ impl AuthService {
         // The apply stage refuses such a name too, but its entry would end the members that run etcd or Ferrite 0.3.0.
         let user = request.auth_user_add.as_ref().map(|it| &it.name);
         if let Some(name) = user.or(request.auth_role_add.as_ref().map(|it| &it.name)) {
-            check_name_length(name).map_err(status::auth)?;
+            check_name_length(name.as_bytes()).map_err(status::auth)?;
         }
         self.member.refresh_rights().await?;
         match self.member.propose(caller, request).await? {

@@ -244,7 +244,6 @@ async fn names_that_are_not_utf_8_have_the_same_rights_on_etcd_and_ferrite() {
         let mut users = listed.expect("the users").into_inner().users;
         users.sort();
         assert_eq!(users, ["ren\u{fffd}", "ren\u{fffd}", "root"]);
-        let escaped = ferrite_proto::raw_text::escape(b"ren\xe9");
-        assert!(token(&root, &escaped, "pw").await.is_err());
+        assert!(token(&root, &users[0], "pw").await.is_err());
     }
 }
