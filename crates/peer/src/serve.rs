@@ -95,6 +95,7 @@ pub async fn serve(
                 fallback,
                 remote,
                 task,
+                stopped: stopped.clone(),
             };
             connection(server, acceptor, stream, stopped).await;
             drop(permit);
@@ -187,6 +188,8 @@ struct Server {
     remote: Remote,
     /// The task that serves this connection.
     task: Arc<SharedTask>,
+    /// Its sender is dropped when the listener has closed all connections.
+    stopped: watch::Receiver<bool>,
 }
 
 fn plain(status: StatusCode, text: &str) -> Response<Body> {
@@ -303,14 +306,18 @@ async fn read_whole(body: &mut Incoming, limit: Duration) -> Result<Bytes, BodyE
 }
 
 impl Server {
-    async fn handle(&self, request: Request<Incoming>, conn: Arc<ConnState>) -> Response<Body> {
+    async fn handle(
+        self: &Arc<Self>,
+        request: Request<Incoming>,
+        conn: Arc<ConnState>,
+    ) -> Response<Body> {
         conn.set_mode(ReadMode::Handling);
         let path = request.uri().path();
         if path == "/raft" {
             return self.with_cluster_id(self.pipeline(request).await, conn);
         }
         if path == "/raft/snapshot" {
-            return self.with_cluster_id(self.snapshot(request).await, conn);
+            return self.with_cluster_id(self.snapshot_in_task(request).await, conn);
         }
         if path == "/raft/probing" {
             conn.set_mode(ReadMode::Waiting);
@@ -471,6 +478,20 @@ impl Server {
                 response
             }),
         }
+    }
+
+    /// Receives a snapshot in a task that outlives the connection. A complete database must reach raft even if the sender or a
+    /// proxy gives up during its check and its sync, because each repetition would take as long.
+    async fn snapshot_in_task(self: &Arc<Self>, request: Request<Incoming>) -> Response<Body> {
+        let (server, mut stopped) = (Arc::clone(self), self.stopped.clone());
+        let task = tokio::spawn(async move {
+            tokio::select! {
+                response = server.snapshot(request) => Some(response),
+                _ = stopped.wait_for(|_| false) => None,
+            }
+        });
+        let unfinished = || plain(StatusCode::INTERNAL_SERVER_ERROR, "the member is stopping");
+        task.await.ok().flatten().unwrap_or_else(unfinished)
     }
 
     async fn snapshot(&self, request: Request<Incoming>) -> Response<Body> {

@@ -328,6 +328,24 @@ async fn a_failed_request_does_not_leave_a_connected_member_inactive() {
     eventually("the link", || a.transport.active_since(b.id).is_some()).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_complete_database_reaches_raft_although_its_connection_has_closed() {
+    let (leader, follower) = tokio::join!(Member::start(1), Member::start(2));
+    *follower.node.look.lock() = Duration::from_secs(3);
+    leader.knows(&follower);
+    *leader.node.source.lock() = Some((database(1_000), 1_000));
+    send_snapshot(&leader, follower.id, LogIndex(9));
+    eventually("the check", || {
+        follower.node.looking.load(Ordering::SeqCst) > 0
+    })
+    .await;
+    leader.transport.stop();
+    eventually("the message", || {
+        follower.node.of_type(MessageType::MsgSnap).len() == 1
+    })
+    .await;
+}
+
 struct SlowDisk;
 
 impl std::io::Read for SlowDisk {
