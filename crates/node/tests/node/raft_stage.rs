@@ -342,6 +342,34 @@ fn a_leader_with_the_priority_0_stays_after_three_handovers_that_come_back() {
     assert!(stage.leadership().is_leader);
 }
 
+/// A removed leader of etcd sees one voter, and serves reads without a quorum for a second.
+#[test]
+fn after_the_removal_of_its_leader_the_only_voter_waits_for_its_election_timeout() {
+    let order = message(MessageType::MsgTimeoutNow, MemberId(2), Term(1));
+    for cause in [order, Input::Stopped(MemberId(2))] {
+        let mut stage = stage(vec![MemberId(1), MemberId(2)]);
+        let removal = removal_of(MemberId(2));
+        let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));
+        append.commit = LogIndex(1);
+        append.entries.push(Entry {
+            entry_type: EntryType::EntryConfChange as i32,
+            ..fixtures::entry(LogIndex(1), Term(1), removal.encode_to_vec())
+        });
+        for input in [
+            Input::Peer(append),
+            cause,
+            Input::ConfChange(LogIndex(1), removal),
+        ] {
+            settle(&mut stage, input);
+        }
+        let ticks = (1..=20).find(|_| {
+            settle(&mut stage, tick());
+            stage.leadership().is_leader
+        });
+        assert!(ticks >= Some(10), "{ticks:?}");
+    }
+}
+
 /// A torn write can keep entries without the commit index that came with them.
 #[test]
 fn a_member_with_two_changes_in_its_log_applies_the_first_before_it_campaigns() {

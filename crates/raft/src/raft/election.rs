@@ -78,6 +78,10 @@ impl<S: Storage> Raft<S> {
         if self.state == StateRole::Leader || !self.promotable() {
             return;
         }
+        // The leader that gave the order is removed. If it runs etcd, it serves reads without a quorum until it ends.
+        if matches!(campaign, Campaign::Transfer) && self.trk.is_singleton() {
+            return;
+        }
         let known = self.log.applied.max(self.config_index);
         let Ok(changes) = self.log.find_from(known + 1, is_conf_change) else {
             return;

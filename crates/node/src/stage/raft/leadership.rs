@@ -36,7 +36,9 @@ impl<R> RaftStage<R> {
     }
 
     pub(super) fn campaign_in_turn(&mut self) {
-        let Some(succession) = self.succession else {
+        // The removed leader of two voters may still run. If it runs etcd, it serves reads without a quorum until it ends.
+        let is_alone = || self.raw.config().voters.ids().len() == 1;
+        let Some(succession) = self.succession.filter(|_| !is_alone()) else {
             return;
         };
         let status = self.raw.basic_status();
