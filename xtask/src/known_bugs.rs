@@ -84,9 +84,9 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-12",
         what: "two uploads are handed on side by side",
-        file: "crates/peer/src/serve.rs",
-        from: "Some(self.transport.shared.installing.lock().await)",
-        to: "None",
+        file: "crates/peer/src/snapshot_recv.rs",
+        from: "Arc::clone(&self.lock).lock_owned()",
+        to: "Arc::new(Mutex::new(())).lock_owned()",
         package: "ferrite-peer",
         test: (
             "peer",

@@ -209,13 +209,14 @@ mod tests {
 
     #[test]
     fn abandoned_readers_do_not_pile_up() {
-        let applied = AppliedIndex::new(LogIndex(5)).dropping(|reader: &u32| reader % 1000 != 0);
+        let applied =
+            AppliedIndex::new(LogIndex(5)).dropping(|reader: &u32| !reader.is_multiple_of(1000));
         for reader in 0..10_000 {
             assert_eq!(applied.wait(LogIndex(6), reader), None);
         }
         let mut kept = applied.advance(LogIndex(6));
         assert!(kept.len() < 100, "{}", kept.len());
-        kept.retain(|reader| reader % 1000 == 0);
+        kept.retain(|reader| reader.is_multiple_of(1000));
         assert_eq!(kept, Vec::from_iter((0..10_000).step_by(1000)));
     }
 
