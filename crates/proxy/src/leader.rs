@@ -68,6 +68,12 @@ impl LeaderMonitor {
 }
 
 impl LeaderRequirement {
+    /// Whether the stream requires a leader.
+    #[must_use]
+    pub fn is_set(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Waits until the leader is lost. Never completes if the stream does not require one.
     pub async fn lost(&mut self) {
         match &mut self.0 {

@@ -5,6 +5,7 @@
 //! the permission. The revision of that read is where a watcher without a start revision begins.
 
 mod broadcasts;
+mod output;
 mod upstream;
 mod upstream_streams;
 
@@ -15,19 +16,16 @@ use ferrite_client::pb::watch_request::RequestUnion;
 use ferrite_client::{Client, describe, pb};
 use ferrite_metrics::Metrics;
 use ferrite_proto::etcdserverpb::watch_server::Watch;
-use tokio::sync::{Notify, mpsc};
-use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::call::{self, Caller, SharedKv};
 use crate::leader::{LeaderMonitor, LeaderRequirement, no_leader};
 use crate::namespace::Namespace;
-use broadcasts::{Broadcasts, ClientOutput, Watcher};
+use broadcasts::{Broadcasts, Watcher};
+use output::{ClientOutput, QUEUE_BYTES};
 use upstream_streams::UpstreamStreams;
 
-/// Maximum number of responses queued for a client, as in etcd. A slower client loses its stream and resumes with a
-/// new one at the last revision that it received.
-const RESPONSES_MAX: usize = 1024;
 /// The watch ID in responses for a watch that was not created.
 const INVALID_WATCH_ID: i64 = -1;
 /// Message for a stream that the client ended, as in etcd and its client library.
@@ -73,7 +71,7 @@ impl WatchService {
 
 #[tonic::async_trait]
 impl Watch for WatchService {
-    type WatchStream = ReceiverStream<Result<pb::WatchResponse, Status>>;
+    type WatchStream = BoxStream<pb::WatchResponse>;
 
     async fn watch(
         &self,
@@ -81,19 +79,17 @@ impl Watch for WatchService {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let required = self.shared.leader.require(request.metadata()).await?;
         let caller = Caller::of(request.metadata()).without_timeout();
-        let (responses, queued) = mpsc::channel(RESPONSES_MAX);
+        let (outlet, queued) = ClientOutput::new(QUEUE_BYTES);
         let stream = ClientStream {
             shared: Arc::clone(&self.shared),
             caller,
-            outlet: Arc::new(ClientOutput {
-                responses,
-                slow: Notify::new(),
-            }),
+            outlet,
+            requires_leader: required.is_set(),
             watchers: BTreeMap::new(),
             next: 0,
         };
         tokio::spawn(stream.run(request.into_inner(), required));
-        Ok(Response::new(ReceiverStream::new(queued)))
+        Ok(Response::new(queued))
     }
 }
 
@@ -102,6 +98,7 @@ struct ClientStream {
     shared: Arc<Shared>,
     caller: Caller,
     outlet: Arc<ClientOutput>,
+    requires_leader: bool,
     /// Ranges of the watchers by watch ID.
     watchers: BTreeMap<i64, broadcasts::Range>,
     next: i64,
@@ -123,9 +120,10 @@ impl ClientStream {
                     tracing::error!(
                         "a client reads its watch stream too slowly, which ends the stream"
                     );
-                    break Status::cancelled(ENDED);
+                    // With this code, the client resumes after the last revision that it has received.
+                    break Status::unavailable("the client reads its watch stream too slowly");
                 }
-                () = outlet.responses.closed() => break Status::cancelled(ENDED),
+                () = outlet.closed() => break Status::cancelled(ENDED),
             };
             match asked.map(|asked| asked.map(|asked| asked.request_union)) {
                 Ok(Some(Some(RequestUnion::CreateRequest(create)))) => self.create(create).await,
@@ -147,24 +145,20 @@ impl ClientStream {
         for (id, range) in &self.watchers {
             self.shared.broadcasts.remove(range, *id, &self.outlet);
         }
-        // Drop the status if the client does not read its stream.
-        let _full = self.outlet.responses.try_send(Err(status));
-    }
-
-    async fn say(&self, response: pb::WatchResponse) {
-        let _gone = self.outlet.responses.send(Ok(response)).await;
+        self.outlet.end(status);
     }
 
     async fn refuse(&self, reason: String) {
-        self.say(pb::WatchResponse {
-            header: Some(pb::ResponseHeader::default()),
-            watch_id: INVALID_WATCH_ID,
-            created: true,
-            canceled: true,
-            cancel_reason: reason,
-            ..Default::default()
-        })
-        .await;
+        self.outlet
+            .send(pb::WatchResponse {
+                header: Some(pb::ResponseHeader::default()),
+                watch_id: INVALID_WATCH_ID,
+                created: true,
+                canceled: true,
+                cancel_reason: reason,
+                ..Default::default()
+            })
+            .await;
     }
 
     async fn create(&mut self, create: pb::WatchCreateRequest) {
@@ -195,7 +189,11 @@ impl ClientStream {
             }
             wanted => wanted,
         };
-        let range: broadcasts::Range = (create.key.clone(), create.range_end.clone());
+        let range = broadcasts::Range {
+            key: create.key.clone(),
+            end: create.range_end.clone(),
+            requires_leader: self.requires_leader,
+        };
         tracing::debug!(watch_id = id, "create watcher");
         self.watchers.insert(id, range.clone());
         let receiver = Watcher::new(id, &create, &self.caller, &self.outlet);
@@ -234,12 +232,13 @@ impl ClientStream {
         };
         tracing::debug!(watch_id = id, "cancel watcher");
         let header = self.shared.broadcasts.remove(&range, id, &self.outlet);
-        self.say(pb::WatchResponse {
-            header,
-            watch_id: id,
-            canceled: true,
-            ..Default::default()
-        })
-        .await;
+        self.outlet
+            .send(pb::WatchResponse {
+                header,
+                watch_id: id,
+                canceled: true,
+                ..Default::default()
+            })
+            .await;
     }
 }

@@ -15,22 +15,20 @@ use ferrite_proto::mvccpb::Event;
 use ferrite_proto::mvccpb::event::EventType;
 use ferrite_watch::{MESSAGE_BYTES_MAX, split_between_revisions};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
-use tonic::Status;
 
+use super::output::ClientOutput;
 use crate::call::Caller;
 
-/// A range as in the clients' requests.
-pub type Range = (Bytes, Bytes);
-
-/// The output of one client's stream.
-#[derive(Debug)]
-pub struct ClientOutput {
-    /// Queue of responses to the client.
-    pub responses: mpsc::Sender<Result<pb::WatchResponse, Status>>,
-    /// Signals that the client reads too slowly.
-    pub slow: Notify,
+/// What the watchers of one shared watch have in common.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct Range {
+    /// The first key, as in the clients' requests.
+    pub key: Bytes,
+    /// The end of the range, as in the clients' requests.
+    pub end: Bytes,
+    /// Whether the watchers require a leader. Their watch then leaves a member that is cut off.
+    pub requires_leader: bool,
 }
 
 /// A watcher of a client.
@@ -128,18 +126,8 @@ impl Watcher {
             events,
         };
         // A member that runs etcd sends responses of any size.
-        split_between_revisions(response, MESSAGE_BYTES_MAX).all(|piece| self.enqueue(piece))
-    }
-
-    fn enqueue(&self, response: pb::WatchResponse) -> bool {
-        match self.outlet.responses.try_send(Ok(response)) {
-            Ok(()) => true,
-            Err(mpsc::error::TrySendError::Full(_)) => {
-                self.outlet.slow.notify_one();
-                false
-            }
-            Err(mpsc::error::TrySendError::Closed(_)) => false,
-        }
+        split_between_revisions(response, MESSAGE_BYTES_MAX)
+            .all(|piece| self.outlet.try_send(piece))
     }
 }
 
@@ -242,7 +230,7 @@ impl Broadcasts {
                     created: true,
                     ..Default::default()
                 };
-                if !receiver.enqueue(created) {
+                if !receiver.outlet.try_send(created) {
                     return;
                 }
             }
@@ -373,7 +361,7 @@ impl Broadcasts {
             if receiver.caller.token() != caller.token() {
                 return true;
             }
-            receiver.enqueue(pb::WatchResponse {
+            receiver.outlet.try_send(pb::WatchResponse {
                 header: Some(pb::ResponseHeader::default()),
                 watch_id: receiver.id,
                 created,
@@ -416,24 +404,21 @@ impl Broadcasts {
 
 #[cfg(test)]
 mod tests {
+    use std::task::{Context, Poll, Waker};
+
     use super::*;
     use ferrite_proto::mvccpb::KeyValue;
 
     struct Client {
         outlet: Arc<ClientOutput>,
-        responses: mpsc::Receiver<Result<pb::WatchResponse, Status>>,
+        responses: tonic::codegen::BoxStream<pb::WatchResponse>,
     }
 
     impl Client {
         fn new() -> Self {
-            let (responses, queued) = mpsc::channel(4);
-            Client {
-                outlet: Arc::new(ClientOutput {
-                    responses,
-                    slow: Notify::new(),
-                }),
-                responses: queued,
-            }
+            // Room for four small responses.
+            let (outlet, responses) = ClientOutput::new(2_500);
+            Client { outlet, responses }
         }
 
         fn receiver(&self, id: i64, start_revision: i64) -> Watcher {
@@ -447,7 +432,10 @@ mod tests {
         /// Formats each response as `created@revision` or as the revisions of its events.
         fn heard(&mut self) -> Vec<String> {
             let mut heard = Vec::new();
-            while let Ok(Ok(response)) = self.responses.try_recv() {
+            let mut context = Context::from_waker(Waker::noop());
+            while let Poll::Ready(Some(Ok(response))) =
+                self.responses.as_mut().poll_next(&mut context)
+            {
                 let revision = response.header.expect("a header").revision;
                 let events = response.events.iter();
                 let events: Vec<String> = events
@@ -493,7 +481,7 @@ mod tests {
     }
 
     fn range() -> Range {
-        ("a".into(), Bytes::new())
+        Range::default()
     }
 
     /// Creates the table and the runtime for adding watchers.

@@ -74,15 +74,18 @@ impl WatchPosition<'_> {
             None => self.shared.broadcasts.start(self.range, self.number),
         };
         let create = pb::WatchCreateRequest {
-            key: names.key(&self.range.0),
-            range_end: names.range_end(&self.range.1),
+            key: names.key(&self.range.key),
+            range_end: names.range_end(&self.range.end),
             start_revision: start,
             progress_notify: true,
             // At least one of the watchers may need it.
             prev_kv: true,
             ..Default::default()
         };
-        let mut line = self.shared.upstream_streams.open_watch(caller, create);
+        let mut line =
+            self.shared
+                .upstream_streams
+                .open_watch(caller, self.range.requires_leader, create);
         loop {
             match line.next().await {
                 Ok(Some(response)) => {

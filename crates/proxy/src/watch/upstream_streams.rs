@@ -1,4 +1,4 @@
-//! Watch streams to members. All watches with the same credentials share one stream, for any number of ranges.
+//! Watch streams to members. All watches with the same credentials and the same need of a leader share one stream.
 //!
 //! The first watch opens a stream, and the stream ends with its last watch. If it breaks, every watch on it gets an
 //! error and must open a new one. The stream keeps no position: the watch passes its start revision.
@@ -13,6 +13,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Status, Streaming};
 
 use crate::call::{Caller, strip_status};
+use crate::leader::require_leader;
 
 /// Maximum number of responses queued for a watch. A watch takes them at once, so this only covers short scheduling
 /// delays.
@@ -29,8 +30,8 @@ enum Command {
 
 #[derive(Default)]
 struct Table {
-    /// Streams by auth token. Each watch keeps the task of its stream alive.
-    streams: HashMap<Vec<u8>, WeakUnboundedSender<Command>>,
+    /// Streams by auth token, and by whether they require a leader. Each watch keeps the task of its stream alive.
+    streams: HashMap<(Vec<u8>, bool), WeakUnboundedSender<Command>>,
     numbers: i64,
 }
 
@@ -70,19 +71,29 @@ impl UpstreamStreams {
     }
 
     /// Opens a watch with the caller's credentials.
-    pub fn open_watch(&self, caller: &Caller, create: pb::WatchCreateRequest) -> UpstreamWatch {
+    pub fn open_watch(
+        &self,
+        caller: &Caller,
+        requires_leader: bool,
+        create: pb::WatchCreateRequest,
+    ) -> UpstreamWatch {
         let mut table = self.table.lock();
         table.numbers += 1;
         let number = table.numbers;
-        let known = table.streams.get(caller.token());
+        let key = (caller.token().to_vec(), requires_leader);
+        let known = table.streams.get(&key);
         let commands = match known.and_then(WeakUnboundedSender::upgrade) {
             Some(commands) => commands,
             None => {
                 let (commands, asked) = mpsc::unbounded_channel();
                 table.streams.retain(|_, line| line.strong_count() > 0);
-                let token = caller.token().to_vec();
-                table.streams.insert(token, commands.downgrade());
-                tokio::spawn(run(self.client.clone(), caller.clone(), asked));
+                table.streams.insert(key, commands.downgrade());
+                tokio::spawn(run(
+                    self.client.clone(),
+                    caller.clone(),
+                    requires_leader,
+                    asked,
+                ));
                 commands
             }
         };
@@ -106,7 +117,12 @@ fn send(requests: &UnboundedSender<pb::WatchRequest>, union: RequestUnion) {
 }
 
 /// Runs one stream after the other, each when a watch needs it.
-async fn run(client: Client, caller: Caller, mut asked: UnboundedReceiver<Command>) {
+async fn run(
+    client: Client,
+    caller: Caller,
+    requires_leader: bool,
+    mut asked: UnboundedReceiver<Command>,
+) {
     while let Some(command) = asked.recv().await {
         let mut watches = Watches::default();
         let (requests, queued) = mpsc::unbounded_channel();
@@ -114,7 +130,10 @@ async fn run(client: Client, caller: Caller, mut asked: UnboundedReceiver<Comman
         if watches.answers.is_empty() {
             continue;
         }
-        let opened = caller.request(UnboundedReceiverStream::new(queued));
+        let mut opened = caller.request(UnboundedReceiverStream::new(queued));
+        if requires_leader {
+            require_leader(&mut opened);
+        }
         let mut stub = client.watch();
         let opened = stub.watch(opened);
         tokio::pin!(opened);

@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status, Streaming};
 
+use crate::limits::fairness::sample;
 use crate::{beside_others, get, http_get, put};
 use ServerKind::{Etcd, Ferrite};
 
@@ -688,6 +689,50 @@ async fn fifty_keepalive_clients_share_one_upstream_stream() {
         line.starts_with("grpc_server_started_total") && line.contains("LeaseKeepAlive")
     });
     assert!(line.is_some_and(|line| line.ends_with(" 1")), "{line:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_event_reaches_many_watchers_of_one_stream() {
+    const WATCHERS: usize = 1_500;
+    let _turn = beside_others().await;
+    let dir = tempfile::tempdir().expect("a folder");
+    let cluster = Cluster::builder().start().await;
+    let proxy = Proxy::start(Ferrite, &dir, &[cluster.member(0).endpoint()], &[]).await;
+    let (client, create) = (proxy.client(), requests::watch("k", 0));
+    let mut watch = (Watch::of(&client, create.clone(), false).await).expect("a watch");
+    assert!(watch.next().await.created);
+    for _ in 1..WATCHERS {
+        watch.requests.send(create.clone()).await.expect("a stream");
+        assert!(watch.next().await.created);
+    }
+    let revision = put(&client, "k", "v").await;
+    assert_eq!(watch.revisions(WATCHERS).await, [revision; WATCHERS]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_that_requires_a_leader_does_not_stay_at_a_member_that_is_cut_off() {
+    let _turn = beside_others().await;
+    let dir = tempfile::tempdir().expect("a folder");
+    let cluster = Cluster::builder().members(3).partitionable().start().await;
+    let endpoints = [0, 1, 2].map(|index| cluster.member(index).endpoint());
+    let proxy = Proxy::start(Ferrite, &dir, &endpoints, &[]).await;
+    let client = proxy.client();
+    let mut watch = (Watch::of(&client, requests::watch("k", 0), true).await).expect("a watch");
+    watch.next().await;
+    put(&client, "k", "v").await;
+    watch.revisions(1).await;
+    let mut holder = 0;
+    while sample(&cluster, holder, "etcd_debugging_mvcc_events_total").await < 1.0 {
+        holder += 1;
+    }
+    cluster.partition(&[holder]).await;
+    ferrite_testkit::put_until_accepted(&cluster.client((holder + 1) % 3), "k").await;
+    let answer = tokio::time::timeout(WAIT_TIMEOUT, watch.answers.message()).await;
+    match answer.expect("an answer in time") {
+        Ok(answer) => assert!(answer.is_some_and(|it| !it.events.is_empty())),
+        // The proxy has monitored the same member.
+        Err(status) => assert_eq!(status.message(), "etcdserver: no leader"),
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
