@@ -65,6 +65,11 @@ impl Gate {
         self.helped.max(log.committed.min(log.synced))
     }
 
+    /// The last entry that the witness may have got before it was committed.
+    pub fn helped(&self) -> LogIndex {
+        self.helped
+    }
+
     /// Whether the witness may have helped to commit an entry that the others lack.
     pub fn has_one_copy(&self, log: Indexes) -> bool {
         self.is_open || log.copied < self.helped

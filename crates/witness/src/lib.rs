@@ -11,7 +11,7 @@
 //! 2. **If an entry waits too long for them while the leader lives, it stores more.** Writes then have one copy, until the other has caught up.
 //!    A leader of Ferrite decides both ([`Gate`]). Beside etcd, the witness does (`timing`).
 //! 3. **A leader of Ferrite sends it only synced entries that its acknowledgement would commit.** So the witness is not ahead of that leader
-//!    after a power failure, and a leader without a quorum cannot make it refuse the other members.
+//!    after a power failure. It refuses another member only for an entry that a quorum has stored, even if the leader never learns that.
 //! 4. **It never helps to commit the removal of the leader**, which may have the only copy.
 
 mod follower;

@@ -59,7 +59,9 @@ fn can_elect<'a>(listing: &Listing, voters: impl Iterator<Item = &'a Process<'a>
     listing.is_quorum(|id| staying().any(|it| it.id == id))
         && staying().any(|candidate| {
             let applied = Listing::of(&candidate.running.cluster, LogIndex::ZERO);
+            let mut witnesses = candidate.running.cluster.witnesses();
             applied.voters.contains(&candidate.id)
+                && !witnesses.any(|it| it.id == candidate.id)
                 && applied.is_quorum(|id| {
                     staying().any(|it| it.id == id && log_end(it) <= log_end(candidate))
                 })

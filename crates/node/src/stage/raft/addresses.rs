@@ -47,7 +47,9 @@ impl<R> RaftStage<R> {
         }
         let mut current = self.raw.config().voters.ids();
         let voters = current.len();
-        current.retain(|id| self.has_earlier_commits(*id));
+        // A witness acknowledges committed entries late on purpose.
+        let is_sound_witness = |id| self.witnesses.ids.contains(&id) && self.is_sound(id);
+        current.retain(|id| self.has_earlier_commits(*id) || is_sound_witness(*id));
         current.contains(&change.node_id)
             && current.len() == voters / 2 + 1
             && current.len() < voters

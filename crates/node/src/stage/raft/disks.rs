@@ -204,7 +204,7 @@ impl<R> RaftStage<R> {
         let successor = self.successor_below(present);
         let around = (self.disks.reports.keys()).filter_map(|id| self.ticks_around(*id));
         let difference = match around.min() {
-            _ if successor.is_none() && self.has_only_copy() => 0,
+            _ if self.witness_bars_followers(present) => 0,
             _ if successor.is_none() && serves => 0,
             best => present.saturating_sub(best.unwrap_or(usize::MAX)),
         };

@@ -122,10 +122,17 @@ impl<R> RaftStage<R> {
         true
     }
 
-    /// Whether the witness may have entries that no other member has, and would therefore elect none of them. Among more than three
-    /// voters, the witness gets only entries that a follower has too.
-    pub(super) fn has_only_copy(&self) -> bool {
-        self.witnesses.has_one_copy && self.raw.config().voters.ids().len() <= 3
+    /// Whether the witness would refuse every follower that can campaign. A follower can if its disk is at least twice as quick as
+    /// the `commit_ticks` of this leader, or if its speed is unknown.
+    pub(super) fn witness_bars_followers(&self, commit_ticks: usize) -> bool {
+        let helped = self.witnesses.gate.0.helped();
+        let is_quick =
+            |id| (self.report_of(id)).is_none_or(|it| it.write_ticks <= commit_ticks / 2);
+        let mut followers = (self.raw.progress()).filter(|(id, it)| {
+            *id != self.params.id && !it.is_learner && !self.witnesses.ids.contains(id)
+        });
+        self.witnesses.has_one_copy
+            && !followers.any(|(id, it)| it.matched >= helped && is_quick(id))
     }
 
     /// Whether this leader must refuse its removal. The witness would not help to commit it, and no later write could pass it.

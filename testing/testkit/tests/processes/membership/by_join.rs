@@ -35,7 +35,7 @@ pub(super) fn start(cluster: &Cluster, indexes: &[usize], more: &[&str]) {
 }
 
 /// Starts a machine at another peer URL.
-pub(super) fn start_at(cluster: &Cluster, index: usize, url: &str, more: &[&str]) {
+pub(crate) fn start_at(cluster: &Cluster, index: usize, url: &str, more: &[&str]) {
     start(
         cluster,
         &[index],
@@ -52,7 +52,7 @@ pub(super) fn start_at(cluster: &Cluster, index: usize, url: &str, more: &[&str]
     );
 }
 
-pub(super) fn new_url() -> String {
+pub(crate) fn new_url() -> String {
     format!("http://127.0.0.1:{}", Ports::take_until_exit())
 }
 

@@ -1,6 +1,6 @@
 //! Bootstrap and membership changes.
 
-mod by_join;
+pub(crate) mod by_join;
 mod by_join_after_recovery;
 mod by_join_after_rollbacks;
 mod by_join_beside_copies;

@@ -9,6 +9,7 @@ use ferrite_testkit::{
 };
 
 use crate::beside_others;
+use crate::membership::by_join::{new_url, start_at};
 use crate::support::wire;
 
 const WITNESS: usize = 2;
@@ -184,6 +185,46 @@ async fn among_five_voters_a_leader_that_cannot_commit_with_the_witness_gives_wa
     let cut_off = cluster.client(0).kv().put(requests::put("key", "v")).await;
     assert!(cut_off.is_err());
     put_until_accepted(&cluster.client(3), "at the other site").await;
+}
+
+#[tokio::test]
+async fn among_five_voters_a_leader_stays_while_the_witness_would_refuse_all_others() {
+    let _shared = beside_others().await;
+    let builder = Cluster::builder().kinds(&[Ferrite, Ferrite, Witness, Ferrite, Ferrite]);
+    let builder = builder.heartbeat_ms(50).election_ms(500);
+    let cluster = builder.sync_time(Duration::ZERO).start().await;
+    cluster.move_leader(0).await;
+    let (near, far) = (&cluster.members()[..2], &cluster.members()[3..]);
+    far.iter().for_each(|it| it.kill9());
+    put_until_accepted(&cluster.client(0), "with the witness").await;
+    near.iter()
+        .for_each(|it| it.set_sync_time(4 * WAIT_TIMEOUT));
+    // This call outlasts the leader's patience with a hanging disk.
+    let hanging = cluster.client(0).kv().put(requests::put("key", "v")).await;
+    assert!(hanging.is_err());
+    far.iter().for_each(|it| it.start());
+    put_until_accepted(&cluster.client(3), "at the other site").await;
+}
+
+#[tokio::test]
+async fn the_member_with_the_only_copy_moves_to_another_address() {
+    let _shared = beside_others().await;
+    let cluster = two_sites(Ferrite, Ferrite).build();
+    let urls = Vec::from_iter(cluster.members().iter().map(|it| it.peer_url()));
+    let join = format!("--join={}", urls.join(","));
+    for member in cluster.members() {
+        member.start_as_with(member.kind(), &[&join, "--auto-init"]);
+    }
+    third_voter(&cluster, "m2+witness").await;
+    cluster.move_leader(0).await;
+    put_until_accepted(&cluster.client(1), "two copies").await;
+    cluster.member(1).terminate().await;
+    put_until_accepted(&cluster.client(0), "one copy").await;
+    cluster.member(0).terminate().await;
+    cluster.member(1).start();
+    start_at(&cluster, 0, &new_url(), &[]);
+    put_until_accepted(&cluster.client(1), "after the move").await;
+    assert!(calls::get(&cluster.client(1), "one copy").await.is_some());
 }
 
 #[tokio::test]
