@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use tonic::Status;
 
 use crate::call::{Caller, Kv, KvFuture, KvRequest, KvResponse, SharedKv};
+use crate::kv::writes;
 
 /// Number of attempts per member before the read fails, as in etcd.
 const ATTEMPTS: usize = 5;
@@ -45,6 +46,16 @@ impl OrderedKv {
     }
 }
 
+/// Whether a repetition of the request could write a second time.
+fn may_write(request: &KvRequest) -> bool {
+    let mut ranges = Vec::new();
+    if let KvRequest::Txn(txn) = request {
+        writes(&txn.success, &mut ranges);
+        writes(&txn.failure, &mut ranges);
+    }
+    !ranges.is_empty()
+}
+
 impl Kv for OrderedKv {
     fn call<'a>(&'a self, caller: &'a Caller, request: KvRequest) -> KvFuture<'a, KvResponse> {
         Box::pin(async move {
@@ -57,7 +68,7 @@ impl Kv for OrderedKv {
             loop {
                 let answer = self.kv.call(caller, request.clone()).await?;
                 let revision = answer.revision();
-                if revision >= before {
+                if revision >= before || may_write(&request) {
                     self.seen.fetch_max(revision, Ordering::AcqRel);
                     return Ok(answer);
                 }
@@ -105,6 +116,10 @@ mod tests {
     }
 
     fn seen(revisions: &[i64]) -> Vec<Result<i64, String>> {
+        seen_by(&KvRequest::Range(pb::RangeRequest::default()), revisions)
+    }
+
+    fn seen_by(request: &KvRequest, revisions: &[i64]) -> Vec<Result<i64, String>> {
         let kv = Arc::new(Lagging(Mutex::new(revisions.to_vec())));
         let ordered = OrderedKv::new(kv, 1);
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -112,13 +127,27 @@ mod tests {
             .expect("a runtime");
         (0..2)
             .map(|_| {
-                let request = KvRequest::Range(pb::RangeRequest::default());
                 runtime
-                    .block_on(ordered.call(&Caller::default(), request))
+                    .block_on(ordered.call(&Caller::default(), request.clone()))
                     .map(|answer| answer.revision())
                     .map_err(|status| status.message().to_owned())
             })
             .collect()
+    }
+
+    #[test]
+    fn only_a_transaction_without_writes_is_retried() {
+        let mut txn = pb::TxnRequest::default();
+        assert_eq!(
+            seen_by(&KvRequest::Txn(txn.clone()), &[5, 3, 6]),
+            [Ok(5), Ok(6)]
+        );
+        txn.failure.push(pb::RequestOp {
+            request: Some(pb::request_op::Request::RequestPut(
+                pb::PutRequest::default(),
+            )),
+        });
+        assert_eq!(seen_by(&KvRequest::Txn(txn), &[5, 3, 6]), [Ok(5), Ok(3)]);
     }
 
     #[test]

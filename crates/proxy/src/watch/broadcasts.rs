@@ -16,6 +16,7 @@ use ferrite_proto::mvccpb::event::EventType;
 use ferrite_watch::{MESSAGE_BYTES_MAX, split_between_revisions};
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
+use tonic::Status;
 
 use super::output::ClientOutput;
 use crate::call::Caller;
@@ -146,8 +147,6 @@ struct Broadcast {
     next: i64,
     /// Whether the member has created the watch.
     started: bool,
-    /// The latest response header from the member.
-    header: pb::ResponseHeader,
     receivers: Vec<Watcher>,
     task: Option<AbortHandle>,
 }
@@ -212,20 +211,19 @@ impl Broadcasts {
         let mut table = self.table.lock();
         let all = table.ranges.entry(range.clone()).or_default();
         let fitting = all.iter_mut().filter(|one| match receiver.next {
-            // A watcher without a start revision can join any running watch, unless that waits for a future revision.
-            0 if one.started => one.next - 1 <= one.header.revision.max(header.revision),
+            // A watcher without a start revision begins after that of the header.
+            0 if one.started => one.next - 1 <= header.revision,
             0 => one.next == 0,
             next => one.next != 0 && one.next <= next,
         });
         if let Some(one) = fitting.max_by_key(|one| one.next) {
             if one.started {
-                let header = std::cmp::max_by_key(*header, one.header, |it| it.revision);
                 if receiver.next == 0 {
                     receiver.next = header.revision + 1;
                 }
-                receiver.header = Some(header);
+                receiver.header = Some(*header);
                 let created = pb::WatchResponse {
-                    header: Some(header),
+                    header: Some(*header),
                     watch_id: receiver.id,
                     created: true,
                     ..Default::default()
@@ -244,7 +242,6 @@ impl Broadcasts {
             number,
             next: receiver.next,
             started: false,
-            header: pb::ResponseHeader::default(),
             receivers: vec![receiver],
             task: Some(start(number)),
         };
@@ -314,9 +311,6 @@ impl Broadcasts {
         };
         one.started = true;
         one.next = next;
-        if let Some(header) = response.header {
-            one.header = header;
-        }
         let before = one.receivers.len();
         if let Some(more) = before.checked_sub(1) {
             self.metrics.events_coalescing.add(more as u64);
@@ -356,15 +350,19 @@ impl Broadcasts {
             return;
         };
         let before = one.receivers.len();
-        let created = !one.started;
         one.receivers.retain(|receiver| {
             if receiver.caller.token() != caller.token() {
                 return true;
             }
+            if one.started {
+                // The token may have ended since. The client then logs in again, and resumes its watches.
+                receiver.outlet.end(Status::unavailable(reason));
+                return false;
+            }
             receiver.outlet.try_send(pb::WatchResponse {
                 header: Some(pb::ResponseHeader::default()),
                 watch_id: receiver.id,
-                created,
+                created: true,
                 canceled: true,
                 cancel_reason: reason.to_owned(),
                 ..Default::default()
@@ -533,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_watcher_is_told_the_newest_known_revision_and_begins_after_it() {
+    fn a_new_watcher_begins_after_the_revision_that_it_is_told() {
         let (broadcasts, runtime) = table();
         let (old, mut new) = (Client::new(), Client::new());
         assert!(add(&broadcasts, &runtime, old.receiver(0, 1), 16));
@@ -541,7 +539,10 @@ mod tests {
         // A lagging member has checked the new watcher's rights.
         assert!(!add(&broadcasts, &runtime, new.receiver(0, 0), 11));
         broadcasts.deliver(&range(), 0, &events(&[12, 16, 17]), 18);
-        assert_eq!(new.heard(), ["created@16", "17"]);
+        assert_eq!(new.heard(), ["created@11", "12,16,17"]);
+
+        // After a restore, the shared watch is ahead of the cluster.
+        assert!(add(&broadcasts, &runtime, new.receiver(1, 0), 2));
 
         // The start of a watch in the future is no revision of the store.
         let (broadcasts, runtime) = table();
@@ -549,6 +550,18 @@ mod tests {
         broadcasts.deliver(&range(), 0, &created(9), 50);
         assert!(!add(&broadcasts, &runtime, new.receiver(0, 60), 9));
         assert_eq!(new.heard(), ["created@9"]);
+    }
+
+    #[test]
+    fn the_refusal_of_a_running_watch_lets_its_client_resume() {
+        let (broadcasts, runtime) = table();
+        let mut client = Client::new();
+        add(&broadcasts, &runtime, client.receiver(0, 0), 9);
+        broadcasts.deliver(&range(), 0, &created(9), 10);
+        assert_eq!(client.heard(), ["created@9"]);
+        broadcasts.refuse(&range(), 0, &Caller::default(), "invalid auth token");
+        let end = runtime.block_on(tokio_stream::StreamExt::next(&mut client.responses));
+        assert_eq!(end.unwrap().unwrap_err().code(), tonic::Code::Unavailable);
     }
 
     #[test]
