@@ -286,6 +286,33 @@ impl Segment {
         }
     }
 
+    /// Whether these bytes at `offset` were synced. Their record then cannot be torn, whatever zeros it has.
+    fn was_synced(&self, body: &[u8], offset: u64) -> Result<bool, Error> {
+        if !self.has_later_sync(offset + body.len() as u64)? {
+            return Ok(false);
+        }
+        // A running member may have completed the record since it was read.
+        let mut current = vec![0; body.len()];
+        read_with_retries(&*self.file, &self.path, offset, &mut current)?;
+        Ok(current == body)
+    }
+
+    /// Whether a frame from `offset` on was written after a sync.
+    /// A crash leaves each length field either whole or zero, so this walk never takes data for a frame.
+    fn has_later_sync(&self, mut offset: u64) -> Result<bool, Error> {
+        while offset < self.len {
+            let mut bytes = [0; FRAME_BYTES];
+            read_with_retries(&*self.file, &self.path, offset, &mut bytes)?;
+            let field = u64::from_le_bytes(bytes);
+            if field == 0 || field & record::AFTER_SYNC != 0 {
+                return Ok(field != 0);
+            }
+            let (len, padding) = record::decode_frame_size(field);
+            offset += FRAME_BYTES as u64 + len + padding;
+        }
+        Ok(false)
+    }
+
     fn cut_short(&self, offset: u64, length: u64, left: u64) -> Error {
         let file = self.path.to_path_buf();
         if self.last && !self.has_header.get() {
@@ -432,8 +459,10 @@ impl LogReader {
         };
         let (record, crc) = match checked {
             Ok(valid) => valid,
-            Err((Some(what), _, _)) => return Err(segment.torn(offset, &what)),
-            Err((None, Some((recorded, computed)), _)) => {
+            Err((Some(what), _, _)) if !segment.was_synced(body, body_at)? => {
+                return Err(segment.torn(offset, &what));
+            }
+            Err((_, Some((recorded, computed)), _)) => {
                 return Err(Error::CrcMismatch {
                     file: segment.path.to_path_buf(),
                     offset,
@@ -441,7 +470,7 @@ impl LogReader {
                     computed,
                 });
             }
-            Err((None, None, detail)) => {
+            Err((_, None, detail)) => {
                 return Err(Error::Malformed {
                     file: segment.path.to_path_buf(),
                     offset,

@@ -10,6 +10,10 @@ use prost::encoding::{decode_key, decode_varint, encode_varint, encoded_len_vari
 /// Bytes of the length field.
 pub const FRAME_BYTES: usize = 8;
 
+/// A bit of the length field which says that all earlier records were synced before this one was written. etcd and earlier
+/// versions of Ferrite ignore it.
+pub const AFTER_SYNC: u64 = 1 << 62;
+
 /// The IDs of the member and the cluster. Every segment has this record near its start.
 pub const METADATA: i64 = 1;
 /// A raft entry.

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::error::{Error, io};
-use crate::fs::{Fs, OpenMode};
+use crate::fs::{Fs, LogFile, OpenMode};
 use crate::read_errors::read_with_retries;
 use crate::reader::{LogReader, segments};
 
@@ -31,23 +31,31 @@ pub(crate) fn repair(fs: &dyn Fs, dir: &Path) -> Result<(), Error> {
     };
 
     let copy_path = dir.join(format!("{}.broken", last.name));
-    let copy = fs
-        .open(&copy_path, OpenMode::Create)
-        .map_err(io("create", &copy_path))?;
-    let mut block = vec![0; COPY_BYTES];
-    let mut at = 0;
-    loop {
-        let read = read_with_retries(&*file, &path, at, &mut block)?;
-        if read == 0 {
-            break;
-        }
-        copy.write_at(at, &block[..read])
-            .map_err(io("write", &copy_path))?;
-        at += read as u64;
+    if let Err(error) = copy(fs, &*file, &path, &copy_path) {
+        // A part of a copy would only fill the disk.
+        let _not_created = fs.remove_file(&copy_path);
+        return Err(error);
     }
-    copy.sync().map_err(io("sync", &copy_path))?;
     fs.sync_dir(dir).map_err(io("sync", dir))?;
 
     file.set_len(offset).map_err(io("truncate", &path))?;
     file.sync().map_err(io("sync", &path))
+}
+
+fn copy(fs: &dyn Fs, file: &dyn LogFile, path: &Path, copy_path: &Path) -> Result<(), Error> {
+    let copy = fs
+        .open(copy_path, OpenMode::Create)
+        .map_err(io("create", copy_path))?;
+    let mut block = vec![0; COPY_BYTES];
+    let mut at = 0;
+    loop {
+        let read = read_with_retries(file, path, at, &mut block)?;
+        if read == 0 {
+            break;
+        }
+        copy.write_at(at, &block[..read])
+            .map_err(io("write", copy_path))?;
+        at += read as u64;
+    }
+    copy.sync().map_err(io("sync", copy_path))
 }

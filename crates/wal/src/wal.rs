@@ -68,6 +68,8 @@ pub struct Wal {
     position: u64,
     buffer: Vec<u8>,
     scratch: Vec<u8>,
+    /// Whether this process has synced the log since its last write.
+    is_synced: bool,
     /// Message of the first failure.
     failed: Option<String>,
 }
@@ -219,6 +221,7 @@ impl Wal {
             position,
             buffer: Vec::new(),
             scratch: Vec::new(),
+            is_synced: false,
             failed: None,
         })
     }
@@ -307,6 +310,7 @@ impl Wal {
             position: end.offset,
             buffer: Vec::new(),
             scratch: Vec::new(),
+            is_synced: false,
             failed: None,
         };
         Ok((wal, recovered))
@@ -440,6 +444,7 @@ impl Wal {
         let started = Instant::now();
         let synced = self.tail.sync().map_err(io("sync", &self.tail_path));
         self.options.metrics.wal_fsync.observe(started.elapsed());
+        self.is_synced = synced.is_ok();
         self.poison(synced)
     }
 
@@ -595,6 +600,11 @@ impl Wal {
     /// Writes the buffer, then `data`, then `padding` zeros.
     fn write(&mut self, data: &[u8], padding: usize) -> Result<(), Error> {
         assert_eq!(self.position % 8, 0, "records start at multiples of 8");
+        if std::mem::take(&mut self.is_synced)
+            && let Some(field) = self.buffer.first_chunk_mut()
+        {
+            *field = (u64::from_le_bytes(*field) | record::AFTER_SYNC).to_le_bytes();
+        }
         let data_at = self.end();
         let data_end = data_at + data.len() as u64;
         let end = data_end + padding as u64;

@@ -202,3 +202,22 @@ fn an_early_version_of_a_sector_leaves_a_large_record_torn_and_not_damaged() {
         }
     }
 }
+
+#[test]
+fn damage_in_a_synced_record_with_zeros_is_not_taken_for_a_torn_write() {
+    let path = Path::new(DIR).join("0000000000000000-0000000000000000.wal");
+    for is_synced in [false, true] {
+        let fs = disk(1);
+        let mut wal = Wal::create(Path::new(DIR), &metadata(), options(&fs, 80_000)).unwrap();
+        let entries = [1, 2, 3].map(|it| entry(LogIndex(it), ferrite_proto::Term(1), &[0; 2_000]));
+        wal.save(None, &entries[..2], is_synced).unwrap();
+        wal.save(None, &entries[2..], true).unwrap();
+        drop(wal);
+        assert!(fs.flip_bit(&path, 200, 3));
+        let error = Wal::open(Path::new(DIR), &start(), options(&fs, 80_000)).unwrap_err();
+        match is_synced {
+            true => assert!(matches!(error, Error::CrcMismatch { .. }), "{error}"),
+            false => assert!(matches!(error, Error::UnexpectedEof { .. }), "{error}"),
+        }
+    }
+}
