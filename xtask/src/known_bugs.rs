@@ -86,7 +86,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         what: "two uploads are handed on side by side",
         file: "crates/peer/src/snapshot_recv.rs",
         from: "Arc::clone(&self.lock).lock_owned()",
-        to: "Arc::new(Mutex::new(())).lock_owned()",
+        to: "Arc::new(Mutex::new(Received::new())).lock_owned()",
         package: "ferrite-peer",
         test: (
             "peer",

@@ -127,6 +127,10 @@ pub trait Handler: Send + Sync + 'static {
     fn is_installing(&self) -> bool {
         false
     }
+    /// Whether the member may still install a database with this index, which it has received in this term.
+    fn may_install(&self, _term: ferrite_proto::Term, _index: ferrite_proto::LogIndex) -> bool {
+        true
+    }
     /// Opens the database for a `MsgSnap`. Called on a thread that may block.
     ///
     /// # Errors

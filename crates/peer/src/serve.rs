@@ -654,7 +654,7 @@ impl Server {
             let guard = (tokio::time::timeout(limit, slot.take(&*core.handler)).await)
                 .map_err(|_| "this member has not installed the previous snapshot".to_owned())?;
             let dir = core.config.snap_dir.clone();
-            let mut saver = Saver::start(dir, index, core.handler.check_snapshot(msg), guard);
+            let mut saver = Saver::start(dir, (index, msg), &*core.handler, guard);
             let mut chunk = first;
             // If the disk fails, `finish` returns the error.
             while chunk.is_empty() || saver.write(chunk).await {

@@ -1,5 +1,6 @@
 //! Saves a received database: complete, synced and under its final name, or not at all.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -8,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use ferrite_proto::raftpb::Message;
 use ferrite_proto::{LogIndex, Term};
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot, watch};
 
@@ -33,13 +35,16 @@ pub(crate) fn file_name(index: LogIndex) -> String {
 /// otherwise fill that disk with the leader's repetitions.
 #[derive(Default)]
 pub(crate) struct DatabaseSlot {
-    lock: Arc<Mutex<()>>,
+    lock: Arc<Mutex<Received>>,
     /// The term of the transfer that has begun last.
     last_term: watch::Sender<Term>,
 }
 
+/// The index of each database that may be on the disk, with the highest term in which it was sent.
+type Received = BTreeMap<LogIndex, Term>;
+
 /// Holds the [`DatabaseSlot`].
-pub(crate) type SlotGuard = OwnedMutexGuard<()>;
+pub(crate) type SlotGuard = OwnedMutexGuard<Received>;
 
 impl DatabaseSlot {
     /// Waits until the previous database is installed or given up.
@@ -144,16 +149,30 @@ pub(crate) struct Saver {
 }
 
 impl Saver {
-    /// Starts the thread. It keeps the slot until it ends, which a hanging disk can delay beyond the end of the transfer.
+    /// Starts the thread, which first removes the databases that raft has ignored.
+    /// It keeps the slot until it ends, which a hanging disk can delay beyond the end of the transfer.
     pub(crate) fn start(
         dir: PathBuf,
-        index: LogIndex,
-        check: Box<dyn SnapshotCheck>,
-        slot: SlotGuard,
+        (index, msg): (LogIndex, &Message),
+        handler: &dyn Handler,
+        mut slot: SlotGuard,
     ) -> Saver {
+        let mut unused = Vec::new();
+        slot.retain(|&index, &mut term| {
+            let may_install = handler.may_install(term, index);
+            unused.extend((!may_install).then(|| dir.join(file_name(index))));
+            may_install
+        });
+        let term = slot.entry(index).or_default();
+        *term = msg.term.max(*term);
+        let check = handler.check_snapshot(msg);
         let (chunks, rx) = mpsc::channel(CHUNKS);
         let (tx, done) = oneshot::channel();
         tokio::task::spawn_blocking(move || {
+            for path in unused {
+                // An installed database has another name. The next start removes a file that stays.
+                let _ = fs::remove_file(path);
+            }
             let result = save(&dir, &file_name(index), rx, check);
             // The receiver is gone if the transfer was aborted.
             let _ = tx.send(result.map(|saved| (saved, slot)));

@@ -125,6 +125,12 @@ impl Handler for PeerHandler {
         }
     }
 
+    fn may_install(&self, term: ferrite_proto::Term, index: ferrite_proto::LogIndex) -> bool {
+        // The order matters: a snapshot that raft has accepted is noted before any later term is published.
+        let may_accept = term >= self.links.status.term() && index > self.links.applied.get();
+        may_accept || self.is_installing()
+    }
+
     fn is_installing(&self) -> bool {
         self.links.status.snapshot_index() > self.links.applied.get()
     }

@@ -24,7 +24,7 @@ use crate::recovery::assemble::READ_RETRY_MS;
 use crate::recovery::log_fault;
 use crate::stage::apply::Input as ApplyInput;
 use crate::stage::log::Input as LogInput;
-use crate::stage::raft::{Effects, Input, RaftStage};
+use crate::stage::raft::{Effects, Input, PersistJob, RaftStage};
 use crate::state::ReadWaiter;
 use crate::state::status::{Leadership, RaftStatus};
 
@@ -86,6 +86,11 @@ impl Worker for RaftThread {
         self.note_election(before, &effects);
         self.note_stall(now);
         self.note_snapshots(&effects.send);
+        // Before the term is published: a later term makes the transport remove a received database that is not noted.
+        let accepted = |job: &PersistJob| Some(job.snapshot.as_ref()?.metadata.as_ref()?.index);
+        for index in effects.persist.iter().filter_map(accepted) {
+            self.links.status.note_snapshot(index);
+        }
         self.note_leadership(before, now);
         self.record_metrics(before, &effects, now);
         let counts = counts
@@ -346,9 +351,6 @@ impl RaftThread {
         }
         for job in &effects.persist {
             self.links.leases.note_appended(&job.entries);
-            if let Some(snapshot) = job.snapshot.as_ref().and_then(|it| it.metadata.as_ref()) {
-                self.links.status.note_snapshot(snapshot.index);
-            }
             self.links.status.note_appended(&job.entries);
         }
         if !effects.persist.is_empty() {

@@ -245,6 +245,30 @@ async fn a_member_whose_log_hangs_takes_no_second_database() {
     cluster.hash_kv_all(0).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transfer_removes_the_database_that_raft_has_ignored() {
+    let _turn = beside_others().await;
+    let cluster = short_log().partitionable().start().await;
+    let mut transfer = transfer_to_last_member(&cluster).await;
+    let follower = cluster.member(2);
+    let has_received = || {
+        let names =
+            std::fs::read_dir(follower.data_dir().join("member/snap")).expect("a directory");
+        (names.flatten()).any(|it| it.file_name().to_string_lossy().ends_with(".snap.db"))
+    };
+    // The sender seems to be a deposed leader.
+    transfer.message.term = Term(1);
+    let whole = transfer.post(follower.peer_url(), &transfer.database).await;
+    assert!(
+        whole.starts_with("HTTP/1.1 204") && has_received(),
+        "{whole}"
+    );
+    let cut = transfer
+        .post(follower.peer_url(), &transfer.database[..100])
+        .await;
+    assert!(cut.starts_with("HTTP/1.1 500") && !has_received(), "{cut}");
+}
+
 /// The main branch of etcd sends raft snapshots without data and writes no `.snap` files.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ETCD_ORACLE_DIR"]
