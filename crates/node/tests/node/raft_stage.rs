@@ -370,6 +370,22 @@ fn after_the_removal_of_its_leader_the_only_voter_waits_for_its_election_timeout
     }
 }
 
+#[test]
+fn a_stalled_member_is_behind_only_if_the_leader_of_an_earlier_term_goes_on() {
+    let mut stage = stage((1..=3).map(MemberId).collect());
+    let heartbeat = || message(MessageType::MsgHeartbeat, MemberId(3), Term(1));
+    // No write ever ends.
+    for _ in 0..40 {
+        stage.step([heartbeat(), tick()]);
+    }
+    stage.step([message(MessageType::MsgAppResp, MemberId(2), Term(2))]);
+    let ticks = (1..=20).find(|_| {
+        stage.step([heartbeat(), tick()]);
+        stage.leadership().disk == ferrite_node::state::status::DiskState::Behind
+    });
+    assert_eq!(ticks, Some(10));
+}
+
 /// A torn write can keep entries without the commit index that came with them.
 #[test]
 fn a_member_with_two_changes_in_its_log_applies_the_first_before_it_campaigns() {

@@ -20,6 +20,8 @@ pub(super) struct Unstored {
     lag: Option<(LogIndex, usize)>,
     /// Ticks for which the last heartbeat of a leader of an earlier term counts.
     earlier_leader_ticks: usize,
+    /// Ticks without a leader, up to an election timeout.
+    leaderless_ticks: usize,
     is_behind: bool,
 }
 
@@ -100,6 +102,10 @@ impl<R> RaftStage<R> {
         let has_leader = self.knows_leader();
         let state = &mut self.unstored;
         state.earlier_leader_ticks = state.earlier_leader_ticks.saturating_sub(1);
+        state.leaderless_ticks = match has_leader {
+            true => 0,
+            false => (state.leaderless_ticks + 1).min(self.params.election_ticks),
+        };
         let committed = status.hard_state.commit.max(state.announced);
         let lag = state.lag.filter(|(index, _)| reached < *index);
         let ticks = lag.map_or(0, |(_, ticks)| ticks + 1);
@@ -125,6 +131,8 @@ impl<R> RaftStage<R> {
     /// answer their leader, so a leader that needed it would have stepped down within two election timeouts.
     fn is_alone_in_its_term(&self) -> bool {
         !self.knows_leader()
+            // During a transfer, a late heartbeat of the old leader proves nothing.
+            && self.unstored.leaderless_ticks >= self.params.election_ticks
             && self.unstored.earlier_leader_ticks > 0
             && self.disks.own.writes.current_ticks() > 3 * self.params.election_ticks
     }
