@@ -359,8 +359,14 @@ impl Witness {
     fn note_for_report(&mut self, message: &Message) {
         self.reporter.note(message);
         let is_voter = self.record.cluster.voters().any(|it| it.id == message.from);
+        // While it stands in, it reports only the candidates that it would elect.
+        let last = self.record.log.last();
+        let is_barred = self.record.has_one_copy
+            && !Reporter::is_answer(message)
+            && (message.log_term, message.index) < (last.term, last.index);
         if self.lease_ticks > 0
             && is_voter
+            && !is_barred
             && let Some(context) = self.reporter.note_voter(message)
         {
             self.at_once.push(Message {

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, Member, member_id};
-use ferrite_proto::{LogIndex, MemberId};
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 use super::process::{Process, displaced_urls};
 use super::sight::Sight;
@@ -44,6 +44,22 @@ pub(super) fn member_without_flag<'a>(
     members.find(|it| it.id != own && !joiners.contains(&it.id))
 }
 
+fn is_witness(process: &Process<'_>) -> bool {
+    (process.running.cluster.witnesses()).any(|it| it.id == process.id)
+}
+
+fn log_end(process: &Process<'_>) -> Option<(Term, LogIndex)> {
+    process.running.role().map(|role| role.log_end)
+}
+
+/// Whether the witness would refuse each of these voters. An agreement with them would only lock out the disk that has all writes.
+fn is_witness_ahead<'a>(voters: impl Iterator<Item = &'a Process<'a>>) -> bool {
+    let (witnesses, others): (Vec<_>, Vec<_>) = voters.partition(|it| is_witness(it));
+    witnesses.into_iter().filter_map(log_end).any(|end| {
+        (others.iter()).all(|it| !it.is_older() && log_end(it).is_some_and(|its| its < end))
+    })
+}
+
 /// Whether the voters that have not moved can elect one of them. Raft counts by the applied membership, which may be older than the listing.
 fn can_elect<'a>(listing: &Listing, voters: impl Iterator<Item = &'a Process<'a>>) -> bool {
     let settled =
@@ -55,13 +71,11 @@ fn can_elect<'a>(listing: &Listing, voters: impl Iterator<Item = &'a Process<'a>
                 .all(|it| !is_misplaced(&it.running.cluster, voter.id, &voter.urls))
         })
     };
-    let log_end = |it: &Process<'_>| it.running.role().map(|role| role.log_end);
     listing.is_quorum(|id| staying().any(|it| it.id == id))
         && staying().any(|candidate| {
             let applied = Listing::of(&candidate.running.cluster, LogIndex::ZERO);
-            let mut witnesses = candidate.running.cluster.witnesses();
             applied.voters.contains(&candidate.id)
-                && !witnesses.any(|it| it.id == candidate.id)
+                && !is_witness(candidate)
                 && applied.is_quorum(|id| {
                     staying().any(|it| it.id == id && log_end(it) <= log_end(candidate))
                 })
@@ -146,6 +160,7 @@ impl<'a> Sight<'a> {
             |it: &&&Process<'_>| !own.agreed.is_empty() || own.listing.voters.contains(&it.id);
         if self.has_leader
             || (can_elect(&own.listing, voters().copied()) && !injected_bug!("quorum-joins-movers"))
+            || is_witness_ahead(voters().copied())
             || voters().count() < own.listing.voters.len()
             || all.iter().filter(is_needed).all(|it| self.own.lists(it))
             || all.iter().all(|it| it.urls != self.own.urls)
