@@ -25,6 +25,7 @@ pub mod record;
 mod repair;
 pub mod snap;
 mod snapshot_records;
+mod sync_mark;
 mod verify;
 mod wal;
 

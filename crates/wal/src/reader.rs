@@ -286,31 +286,78 @@ impl Segment {
         }
     }
 
-    /// Whether these bytes at `offset` were synced. Their record then cannot be torn, whatever zeros it has.
-    fn was_synced(&self, body: &[u8], offset: u64) -> Result<bool, Error> {
-        if !self.has_later_sync(offset + body.len() as u64)? {
-            return Ok(false);
-        }
-        // A running member may have completed the record since it was read.
-        let mut current = vec![0; body.len()];
-        read_with_retries(&*self.file, &self.path, offset, &mut current)?;
-        Ok(current == body)
+    /// Decodes the buffered record of the frame at `offset`, given its length without and with padding, and the checksum before it.
+    fn checked_record(
+        &self,
+        offset: u64,
+        (len, whole): (usize, usize),
+        crc: u32,
+    ) -> Result<Record<'_>, Error> {
+        let body_at = offset + FRAME_BYTES as u64;
+        let body = self.buffered(body_at, whole);
+        let mismatch = |recorded, computed| Error::CrcMismatch {
+            file: self.path.to_path_buf(),
+            offset,
+            recorded,
+            computed,
+        };
+        let (what, damage) = match record::decode(&body[..len]) {
+            Ok(found) if found.kind == record::CRC => {
+                return match crc == 0 || found.crc == crc {
+                    true => Ok(found),
+                    false => Err(mismatch(found.crc, crc)),
+                };
+            }
+            Ok(found) => {
+                let crc = crc32c::crc32c_append(crc, found.data);
+                if crc == found.crc || injected_bug!("accept-bad-checksum") {
+                    return Ok(Record { crc, ..found });
+                }
+                ("crc mismatch", mismatch(found.crc, crc))
+            }
+            Err(error) => {
+                let damage = Error::Malformed {
+                    file: self.path.to_path_buf(),
+                    offset,
+                    what: "record",
+                    detail: error.to_string(),
+                };
+                ("the record does not decode", damage)
+            }
+        };
+        let is_torn = self.last
+            && self.has_header.get()
+            && record::looks_torn(body, body_at)
+            && !self.were_synced(body_at, body)?;
+        Err(if is_torn {
+            self.torn(offset, what)
+        } else {
+            damage
+        })
     }
 
-    /// Whether a frame from `offset` on was written after a sync.
-    /// A crash leaves each length field either whole or zero, so this walk never takes data for a frame.
-    fn has_later_sync(&self, mut offset: u64) -> Result<bool, Error> {
-        while offset < self.len {
-            let mut bytes = [0; FRAME_BYTES];
-            read_with_retries(&*self.file, &self.path, offset, &mut bytes)?;
-            let field = u64::from_le_bytes(bytes);
-            if field == 0 || field & record::AFTER_SYNC != 0 {
-                return Ok(field != 0);
-            }
-            let (len, padding) = record::decode_frame_size(field);
-            offset += FRAME_BYTES as u64 + len + padding;
+    fn were_synced(&self, offset: u64, bytes: &[u8]) -> Result<bool, Error> {
+        crate::sync_mark::were_synced(&*self.file, offset, bytes).map_err(io("read", &*self.path))
+    }
+
+    /// Fails if a length field that seems to end the log was synced.
+    fn check_end(&mut self, offset: u64, field: u64) -> Result<(), Error> {
+        let body_at = offset + FRAME_BYTES as u64;
+        if !self.last || body_at >= self.len {
+            return Ok(());
         }
-        Ok(false)
+        // If the record confirms the length, the rest of the file is its data, in which a client may have stored anything.
+        let length = record::announced_length(self.bytes(body_at, record::HEAD_BYTES_MAX)?);
+        let is_confirmed = field != 0 && length == Some(record::decode_frame_size(field).0);
+        if is_confirmed || !self.were_synced(offset, &field.to_le_bytes())? {
+            return Ok(());
+        }
+        Err(Error::Malformed {
+            file: self.path.to_path_buf(),
+            offset,
+            what: "frame",
+            detail: format!("its length field is {field:#x}, and synced records follow"),
+        })
     }
 
     fn cut_short(&self, offset: u64, length: u64, left: u64) -> Error {
@@ -409,6 +456,7 @@ impl LogReader {
                 if !segment.has_header.get() {
                     return Err(lost_header(&segment.path, self.good));
                 }
+                segment.check_end(self.good, 0)?;
                 // Keep the segment: appending continues at this position.
                 return Ok(None);
             }
@@ -423,6 +471,7 @@ impl LogReader {
         let left = segment.len - offset - FRAME_BYTES as u64;
         let whole = len + padding;
         if whole > left {
+            segment.check_end(offset, field)?;
             return Err(segment.cut_short(offset, whole, left));
         }
         let body_at = offset + FRAME_BYTES as u64;
@@ -431,58 +480,11 @@ impl LogReader {
         if got < whole {
             return Err(segment.cut_short(offset, whole as u64, got as u64));
         }
-        let last = segment.last && segment.has_header.get();
-        let body = segment.buffered(body_at, whole);
-        let torn =
-            |what: &str| (last && record::looks_torn(body, body_at)).then(|| what.to_owned());
-        let checked = match record::decode(&body[..len as usize]) {
-            Err(error) => Err((torn("the record does not decode"), None, error.to_string())),
-            Ok(found) if found.kind == record::CRC => {
-                if self.crc != 0 && found.crc != self.crc {
-                    Err((None, Some((found.crc, self.crc)), String::new()))
-                } else {
-                    Ok((found, found.crc))
-                }
-            }
-            Ok(found) => {
-                let computed = crc32c::crc32c_append(self.crc, found.data);
-                if computed == found.crc || injected_bug!("accept-bad-checksum") {
-                    Ok((found, computed))
-                } else {
-                    Err((
-                        torn("crc mismatch"),
-                        Some((found.crc, computed)),
-                        String::new(),
-                    ))
-                }
-            }
-        };
-        let (record, crc) = match checked {
-            Ok(valid) => valid,
-            Err((Some(what), _, _)) if !segment.was_synced(body, body_at)? => {
-                return Err(segment.torn(offset, &what));
-            }
-            Err((_, Some((recorded, computed)), _)) => {
-                return Err(Error::CrcMismatch {
-                    file: segment.path.to_path_buf(),
-                    offset,
-                    recorded,
-                    computed,
-                });
-            }
-            Err((_, None, detail)) => {
-                return Err(Error::Malformed {
-                    file: segment.path.to_path_buf(),
-                    offset,
-                    what: "record",
-                    detail,
-                });
-            }
-        };
+        let record = segment.checked_record(offset, (len as usize, whole), self.crc)?;
         if record.kind != record::CRC {
             segment.has_header.set(true);
         }
-        self.crc = crc;
+        self.crc = record.crc;
         self.good = body_at + whole as u64;
         Ok(Some(Item {
             file: segment.path.clone(),

@@ -221,3 +221,33 @@ fn damage_in_a_synced_record_with_zeros_is_not_taken_for_a_torn_write() {
         }
     }
 }
+
+#[test]
+fn no_overwritten_sector_before_a_sync_ends_the_log_early() {
+    let path = Path::new(DIR).join("0000000000000000-0000000000000000.wal");
+    let fs = disk(1);
+    let mut wal = Wal::create(Path::new(DIR), &metadata(), options(&fs, 80_000)).unwrap();
+    for index in 1..300 {
+        let entry = entry(
+            LogIndex(index),
+            ferrite_proto::Term(1),
+            &vec![7; index as usize],
+        );
+        wal.save(None, &[entry], index % 3 == 0).unwrap();
+    }
+    wal.close().unwrap();
+    let whole = fs.content(&path).unwrap();
+    for at in (512..40_000).step_by(512) {
+        for byte in [0, 0x5a] {
+            let mut damaged = whole.clone();
+            damaged[at..at + 512].fill(byte);
+            fs.put(&path, &damaged);
+            let opened = Wal::open(Path::new(DIR), &start(), options(&fs, 80_000));
+            let is_damage = matches!(
+                opened,
+                Err(Error::Malformed { .. } | Error::CrcMismatch { .. })
+            );
+            assert!(is_damage, "{byte} at {at}: {:?}", opened.err());
+        }
+    }
+}
