@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ferrite_client::pb::watch_request::RequestUnion;
-use ferrite_client::{Client, describe, pb};
+use ferrite_client::{Client, Code, describe, pb};
 use ferrite_metrics::Metrics;
 use ferrite_proto::etcdserverpb::watch_server::Watch;
 use tonic::codegen::BoxStream;
@@ -169,6 +169,8 @@ impl ClientStream {
         let asked = self.check_permission(&create).await;
         let header = match asked {
             Ok(answer) => answer.header.unwrap_or_default(),
+            // A refusal would be final. After this error, the client creates its watchers again.
+            Err(status) if status.code() == Code::Unavailable => return self.outlet.end(status),
             Err(status) => return self.refuse(describe(&status)).await,
         };
         let end = &create.range_end;

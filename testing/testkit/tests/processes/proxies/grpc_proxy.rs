@@ -736,6 +736,30 @@ async fn a_watch_that_requires_a_leader_does_not_stay_at_a_member_that_is_cut_of
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_watcher_may_try_again_while_no_member_is_reachable() {
+    let _turn = beside_others().await;
+    let dir = tempfile::tempdir().expect("a folder");
+    let cluster = Cluster::builder().start().await;
+    let proxy = Proxy::start(Ferrite, &dir, &[cluster.member(0).endpoint()], &[]).await;
+    cluster.member(0).kill9();
+    let client = proxy.client();
+    let answer = async {
+        Watch::of(&client, requests::watch("k", 0), false)
+            .await?
+            .answers
+            .message()
+            .await
+    };
+    let answer = tokio::time::timeout(WAIT_TIMEOUT, answer)
+        .await
+        .expect("in time");
+    assert_eq!(
+        answer.expect_err("no final refusal").code(),
+        Code::Unavailable
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn renewals_leave_a_member_that_is_cut_off() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
