@@ -17,7 +17,7 @@ use self::announcement::Announcement;
 use self::deferral::Deferral;
 use crate::log::{Log, Position};
 use crate::record::{Record, Write};
-use crate::report::Reporter;
+use crate::report::{PATIENCE_TIMEOUTS, Reporter};
 use crate::timing::Timing;
 use crate::wire::{self, EARLY_CAMPAIGN, FROM_WITNESS};
 
@@ -216,6 +216,10 @@ impl Witness {
     /// Counts a tick, in which these other members are connected.
     pub fn tick(&mut self, connected: BTreeSet<MemberId>) {
         self.reporter.tick();
+        // Only another write shows that a long stall is over, and a leader with a hanging disk sends nothing to write.
+        let writes = &self.reporter.writes;
+        self.is_commit_due |= writes.current_ticks() == 0
+            && writes.recent_ticks() >= PATIENCE_TIMEOUTS * self.election_ticks;
         let (term, cluster) = (&mut self.term, &self.record.cluster);
         let present = cluster
             .voters()
@@ -359,14 +363,8 @@ impl Witness {
     fn note_for_report(&mut self, message: &Message) {
         self.reporter.note(message);
         let is_voter = self.record.cluster.voters().any(|it| it.id == message.from);
-        // While it stands in, it reports only the candidates that it would elect.
-        let last = self.record.log.last();
-        let is_barred = self.record.has_one_copy
-            && !Reporter::is_answer(message)
-            && (message.log_term, message.index) < (last.term, last.index);
         if self.lease_ticks > 0
             && is_voter
-            && !is_barred
             && let Some(context) = self.reporter.note_voter(message)
         {
             self.at_once.push(Message {

@@ -126,19 +126,13 @@ impl<R> RaftStage<R> {
     /// the `commit_ticks` of this leader, or if its speed is unknown.
     pub(super) fn witness_bars_followers(&self, commit_ticks: usize) -> bool {
         let helped = self.witnesses.gate.0.helped();
-        let mut others =
-            (self.raw.progress()).filter(|(id, it)| *id != self.params.id && !it.is_learner);
+        let is_quick =
+            |id| (self.report_of(id)).is_none_or(|it| it.write_ticks <= commit_ticks / 2);
+        let mut followers = (self.raw.progress()).filter(|(id, it)| {
+            *id != self.params.id && !it.is_learner && !self.witnesses.ids.contains(id)
+        });
         self.witnesses.has_one_copy
-            && !others.any(|(id, progress)| match self.report_of(id) {
-                // The witness has compared the log of a follower that this leader does not hear.
-                report if self.witnesses.ids.contains(&id) => {
-                    report.is_some_and(|it| it.candidates > Some(0))
-                }
-                report => {
-                    progress.matched >= helped
-                        && report.is_none_or(|it| it.write_ticks <= commit_ticks / 2)
-                }
-            })
+            && !followers.any(|(id, it)| it.matched >= helped && is_quick(id))
     }
 
     /// Whether this leader must refuse its removal. The witness would not help to commit it, and no later write could pass it.

@@ -1,4 +1,4 @@
-//! The witness and a leader that is removed or deposed.
+//! The witness beside a leader that is removed or deposed, and after a stall of its disk.
 
 use ferrite_membership::{Cluster, ClusterId, Member};
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType};
@@ -93,4 +93,18 @@ fn a_witness_that_stands_in_stores_no_entry_after_the_removal_of_its_leader() {
     }
     assert!(witness.record().cluster.is_removed(LEADER));
     assert_eq!(witness.record().last(), (TERM, REMOVAL));
+}
+
+#[test]
+fn a_witness_tries_its_disk_again_after_a_long_stall() {
+    let mut witness = Witness::new(new_record(), "w", 10);
+    let heartbeat = from_leader(MessageType::MsgHeartbeat);
+    witness.step(heartbeat).expect("no fault");
+    for write_ticks in [200, 0] {
+        assert!(witness.take_write().0.is_some());
+        (0..write_ticks).for_each(|_| witness.tick(Default::default()));
+        witness.note_written();
+        witness.tick(Default::default());
+    }
+    assert!(witness.take_write().0.is_none());
 }
