@@ -9,22 +9,18 @@ use crate::fs::LogFile;
 use crate::read_errors::{is_eio, read_once};
 use crate::record::{self, AFTER_SYNC, FRAME_BYTES, HEAD_BYTES_MAX};
 
-/// Bytes searched at once. If the first block is all zeros, it counts as the unused rest of the segment.
+/// Bytes searched at once.
 const BLOCK_BYTES: usize = 256 << 10;
 
 /// Whether these bytes, which were read at `offset`, were synced.
 pub(crate) fn were_synced(file: &dyn LogFile, offset: u64, bytes: &[u8]) -> io::Result<bool> {
-    // A running member may have written there since.
-    let are_unchanged = || {
-        let mut current = vec![0; bytes.len()];
-        read_once(file, offset, &mut current).map(|_| current == bytes)
-    };
-    match has_mark(file, offset + bytes.len() as u64) {
-        Ok(true) => are_unchanged(),
-        // A bad sector after the end of the log is no damage.
-        Err(error) if is_eio(&error) => Ok(false),
-        other => other,
+    if !has_mark(file, offset + bytes.len() as u64)? {
+        return Ok(false);
     }
+    // A running member may have written there since.
+    let mut current = vec![0; bytes.len()];
+    read_once(file, offset, &mut current)?;
+    Ok(current == bytes)
 }
 
 /// Searches each aligned position from `start` on, because damage can hide where the next frame begins.
@@ -33,12 +29,14 @@ fn has_mark(file: &dyn LogFile, start: u64) -> io::Result<bool> {
     for offset in (start..end).step_by(BLOCK_BYTES) {
         let with_overlap = (BLOCK_BYTES + FRAME_BYTES + HEAD_BYTES_MAX) as u64;
         let mut block = vec![0; with_overlap.min(end - offset) as usize];
-        read_once(file, offset, &mut block)?;
-        if offset == start && block.iter().all(|byte| *byte == 0) {
-            break;
+        match read_once(file, offset, &mut block) {
+            Err(error) if !is_eio(&error) => return Err(error),
+            // A bad sector after the end of the log is no damage, and the bytes before it may have a mark.
+            _ => {}
         }
+        let is_unused = block == vec![0; block.len()];
         let mut positions = (0..block.len()).step_by(FRAME_BYTES);
-        if positions.any(|at| is_marked_frame(&block[at..])) {
+        if !is_unused && positions.any(|at| is_marked_frame(&block[at..])) {
             return Ok(true);
         }
     }
