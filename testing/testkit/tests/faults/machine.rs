@@ -39,9 +39,10 @@ impl FileSystem {
     }
 
     /// XFS has failed to replay its log after a power failure that tore its blocks, so its drive writes each block as a whole.
+    /// The superblock of ext4 has one checksum over two sectors, and the kernel does not mount a torn one.
     fn sector_bytes(self) -> usize {
         match self {
-            Self::Ext4 => SECTOR_BYTES,
+            Self::Ext4 => 2 * SECTOR_BYTES,
             Self::Xfs => 4096,
         }
     }
