@@ -18,6 +18,7 @@ use ferrite_proto::{LogIndex, MemberId, Term};
 use prost::Message;
 
 use crate::alarms::Alarms;
+use crate::decode::read_unusual_request;
 use crate::error::ApplyError;
 use crate::operation::operation;
 use crate::response::Response;
@@ -346,17 +347,37 @@ impl Applier {
         if entry.data.is_empty() {
             return Ok(applied_without_request(vec![Effect::FirstCommitInTerm]));
         }
+        // The struct takes more than a kilobyte, so it is decoded in place.
         let mut request = InternalRaftRequest::default();
-        let decoded = crate::decode_request(&mut request, &entry.data);
-        if decoded.is_err() || !has_content(&request) {
-            return self.apply_v2(entry, decoded.err());
+        let Err(error) = request.merge(entry.data.clone()) else {
+            return self.apply_request(&request, entry, answered_here);
+        };
+        let applied = read_unusual_request(&entry.data, |request| {
+            // Only etcd proposes such a request, so no client of this member waits for the response, which may be as deep.
+            let mut applied = self.apply_request(&request, entry, |_| false)?;
+            if let Ok(Response::Txn(response)) = &mut applied.outcome {
+                response.responses.clear();
+            }
+            Ok(applied)
+        });
+        applied.unwrap_or_else(|| self.apply_v2(entry, Some(error)))
+    }
+
+    fn apply_request(
+        &mut self,
+        request: &InternalRaftRequest,
+        entry: &Entry,
+        answered_here: impl Fn(u64) -> bool,
+    ) -> Result<Applied, StateError> {
+        if !has_content(request) {
+            return self.apply_v2(entry, None);
         }
         let request_id = match (&request.header, request.id) {
             (Some(header), 0) => header.id,
             (_, id) => id,
         };
-        let operation = operation(&request);
-        let (outcome, effects) = self.dispatch(&request, entry, !answered_here(request_id))?;
+        let operation = operation(request);
+        let (outcome, effects) = self.dispatch(request, entry, !answered_here(request_id))?;
         let outcome = match self.response_damage.take() {
             Some(reason) => Err(RequestError::Damaged(reason).into()),
             None => outcome,

@@ -8,7 +8,7 @@ use ferrite_proto::etcdserverpb::request_op::Request;
 use ferrite_proto::etcdserverpb::{
     Compare, InternalRaftRequest, RequestHeader, RequestOp, TxnRequest,
 };
-use prost::{DecodeError, Message};
+use prost::Message;
 
 use crate::known_fields::known_fields;
 
@@ -16,8 +16,12 @@ use crate::known_fields::known_fields;
 /// levels ends a member of Ferrite 0.3.0.
 const PLAIN_LEVELS_MAX: usize = 49;
 
-/// The most levels that are decoded, which bounds the stack. etcd allows one for each of `--max-txn-ops`, by default 128.
-const LEVELS_MAX: usize = 256;
+/// The most levels that are decoded. etcd allows one for each of `--max-txn-ops`, but etcd 3.7 decodes at most 10,000 nested
+/// messages, and each level has two.
+const LEVELS_MAX: usize = 5_000;
+
+/// The stack for a request with that many levels, even in an unoptimised build. Only the used pages take memory.
+const STACK_BYTES: usize = LEVELS_MAX * (16 << 10);
 
 /// The fields of an [`InternalRaftRequest`] with a transaction.
 #[derive(Message)]
@@ -46,28 +50,31 @@ struct Nested {
     txn: Option<Bytes>,
 }
 
-/// Decodes the data of an entry into an empty request. The struct takes more than a kilobyte, so it is decoded in place.
+/// Calls `read` with the request in the data of an entry, if they are a request of the version-3 API.
 ///
-/// # Errors
-/// The data are no request of the version-3 API.
-pub fn decode_request(request: &mut InternalRaftRequest, data: &Bytes) -> Result<(), DecodeError> {
-    if let Err(error) = request.merge(data.clone()) {
-        *request = unusual_request(data).ok_or(error)?;
+/// A deep transaction needs a large stack, also to be dropped. So the result of `read` must contain no nested transaction.
+pub fn read_request<T>(data: &Bytes, read: impl FnOnce(InternalRaftRequest) -> T) -> Option<T> {
+    match InternalRaftRequest::decode(data.clone()) {
+        Ok(request) => Some(read(request)),
+        Err(_) => read_unusual_request(data, read),
     }
-    Ok(())
 }
 
-/// Returns the request in the data of an entry, if they are a request of the version-3 API.
-pub fn request_of(data: &Bytes) -> Option<InternalRaftRequest> {
-    let mut request = InternalRaftRequest::default();
-    decode_request(&mut request, data).ok().map(|()| request)
+/// Like [`read_request`], for data that prost has refused. `read` runs on a stack that suffices for the request.
+pub(crate) fn read_unusual_request<T>(
+    data: &Bytes,
+    read: impl FnOnce(InternalRaftRequest) -> T,
+) -> Option<T> {
+    stacker::grow(STACK_BYTES, || unusual_request(data).map(read))
 }
 
 fn unusual_request(data: &Bytes) -> Option<InternalRaftRequest> {
-    // Each level has a transaction and an operation. The request itself and the innermost put or range come on top.
-    let data = Bytes::from(known_fields(data, 2 * LEVELS_MAX + 2)?);
-    let request =
-        (InternalRaftRequest::decode(data.clone()).ok()).or_else(|| deep_request(data))?;
+    // This comes first because `known_fields` copies the data once for each level.
+    let request = deep_request(data.clone()).or_else(|| {
+        // Each level has a transaction and an operation. The request itself and the innermost put or range come on top.
+        let data = Bytes::from(known_fields(data, 2 * LEVELS_MAX + 2)?);
+        (InternalRaftRequest::decode(data.clone()).ok()).or_else(|| deep_request(data))
+    })?;
     // A request of the version-2 API has some of the same field numbers, but no header.
     request.header.is_some().then_some(request)
 }
@@ -122,7 +129,6 @@ mod tests {
             key: "key".into(),
             ..PutRequest::default()
         });
-        let mut txn = TxnRequest::default();
         for level in 0..levels {
             let mut branches = [
                 vec![RequestOp {
@@ -136,13 +142,15 @@ mod tests {
                 key: level.to_string().into(),
                 ..Compare::default()
             }];
-            txn = TxnRequest {
+            request = Request::RequestTxn(TxnRequest {
                 compare,
                 success,
                 failure,
-            };
-            request = Request::RequestTxn(txn.clone());
+            });
         }
+        let Request::RequestTxn(txn) = request else {
+            panic!("a transaction has at least one level");
+        };
         InternalRaftRequest {
             header: Some(RequestHeader {
                 id: 7,
@@ -155,18 +163,17 @@ mod tests {
 
     #[test]
     fn transactions_are_decoded_up_to_the_limit_and_proposed_as_far_as_prost_decodes_them() {
-        for levels in [1, 49, 50, 128, LEVELS_MAX, LEVELS_MAX + 1] {
-            let request = nested_request(levels);
-            let data = Bytes::from(request.encode_to_vec());
-            let mut decoded = InternalRaftRequest::default();
-            let is_equal = decode_request(&mut decoded, &data).is_ok() && decoded == request;
-            assert_eq!(is_equal, levels <= LEVELS_MAX, "{levels}");
-            assert_eq!(
-                request.txn.as_ref().is_some_and(is_too_deep_to_propose),
-                InternalRaftRequest::decode(data).is_err(),
-                "{levels}"
-            );
+        for levels in [1, 49, 50, 128, LEVELS_MAX] {
+            let data = encoded_request(levels, &[]);
+            let is_too_deep = read_request(&data, |request| {
+                assert!(request == nested_request(levels), "{levels}");
+                request.txn.as_ref().is_some_and(is_too_deep_to_propose)
+            });
+            let is_refused = InternalRaftRequest::decode(data).is_err();
+            assert_eq!(is_too_deep, Some(is_refused), "{levels}");
         }
+        let too_deep = encoded_request(LEVELS_MAX + 1, &[]);
+        assert_eq!(read_request(&too_deep, drop), None);
     }
 
     /// Encodes a field with a length.
@@ -174,6 +181,22 @@ mod tests {
         let mut out = Vec::new();
         prost::encoding::bytes::encode(number, &content.to_vec(), &mut out);
         out
+    }
+
+    fn header() -> Vec<u8> {
+        field(100, &[0x08, 7])
+    }
+
+    /// Encodes [`nested_request`], with further fields in its put.
+    fn encoded_request(levels: usize, further: &[u8]) -> Bytes {
+        let mut operation = field(2, &[&field(1, b"key"), further].concat());
+        let mut txn = Vec::new();
+        for level in 0..levels {
+            let compare = field(1, &field(3, level.to_string().as_bytes()));
+            txn = [compare, field([2, 3][level % 2], &operation)].concat();
+            operation = field(4, &txn);
+        }
+        [field(6, &txn), header()].concat().into()
     }
 
     #[test]
@@ -193,17 +216,11 @@ mod tests {
             lease_as_bytes,
         ] {
             for levels in [1, LEVELS_MAX] {
-                let mut operation = field(2, &[field(1, b"key"), ignored.clone()].concat());
-                let mut txn = Vec::new();
-                for level in 0..levels {
-                    let compare = field(1, &field(3, level.to_string().as_bytes()));
-                    txn = [compare, field([2, 3][level % 2], &operation)].concat();
-                    operation = field(4, &txn);
-                }
-                let without_header = field(6, &txn);
-                let data = [without_header.clone(), field(100, &[0x08, 7])].concat();
-                assert!(request_of(&data.into()) == Some(nested_request(levels)));
-                assert!(request_of(&without_header.into()).is_none());
+                let data = encoded_request(levels, &ignored);
+                let is_equal = read_request(&data, |request| request == nested_request(levels));
+                assert_eq!(is_equal, Some(true));
+                let without_header = data.slice(..data.len() - header().len());
+                assert_eq!(read_request(&without_header, drop), None);
             }
         }
     }

@@ -60,7 +60,7 @@ const NEVER_SHIPPED: &[&str] = &[
 
 /// External crates that a pure crate may use. `parking_lot` provides the lock of a shared view, which is held only
 /// briefly. `bcrypt` is a pure function that gets the salt as an argument. `time` only converts dates. The stubs of `tonic` are behind a
-/// feature that no pure crate enables. `flate2` only converts buffers.
+/// feature that no pure crate enables. `flate2` only converts buffers. `stacker` only runs a function on a larger stack.
 const PURE: &[&str] = &[
     "base64",
     "bcrypt",
@@ -72,6 +72,7 @@ const PURE: &[&str] = &[
     "serde",
     "serde_json",
     "sha1",
+    "stacker",
     "thiserror",
     "time",
 ];

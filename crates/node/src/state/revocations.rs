@@ -17,8 +17,7 @@ pub(crate) fn revoked_by(entry: &Entry) -> Option<i64> {
     if entry.data.first() != Some(&FIRST_BYTE) || entry.entry_type() != EntryType::EntryNormal {
         return None;
     }
-    let request = ferrite_apply::request_of(&entry.data)?;
-    Some(request.lease_revoke?.id)
+    ferrite_apply::read_request(&entry.data, |request| Some(request.lease_revoke?.id))?
 }
 
 /// Returns the lease that an entry grants. Other entries are not decoded.
@@ -27,8 +26,7 @@ pub(crate) fn granted_by(entry: &Entry) -> Option<i64> {
     {
         return None;
     }
-    let request = ferrite_apply::request_of(&entry.data)?;
-    Some(request.lease_grant?.id)
+    ferrite_apply::read_request(&entry.data, |request| Some(request.lease_grant?.id))?
 }
 
 /// What a leader knew when it made a decision about leases.

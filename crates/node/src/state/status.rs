@@ -16,8 +16,8 @@ const HEADER_KEY: [u8; 2] = [0xa2, 0x06];
 /// Whether an entry may change users or roles. Other requests about them are frequent, and must not delay a check of rights.
 fn changes_rights(entry: &Entry) -> bool {
     entry.data.starts_with(&HEADER_KEY)
-        && ferrite_apply::request_of(&entry.data)
-            .is_some_and(|request| ferrite_apply::changes_rights(&request))
+        && ferrite_apply::read_request(&entry.data, |it| ferrite_apply::changes_rights(&it))
+            == Some(true)
 }
 
 /// What the disk of the log means for the clients of a member.

@@ -185,11 +185,13 @@ pub struct Parts {
 
 impl Parts {
     pub fn of(entry: &Entry) -> Self {
-        let is_request = entry.entry_type == EntryType::EntryNormal as i32;
-        let mut request = InternalRaftRequest::default();
-        if !is_request || ferrite_apply::decode_request(&mut request, &entry.data).is_err() {
+        if entry.entry_type != EntryType::EntryNormal as i32 {
             return Parts::default();
         }
+        ferrite_apply::read_request(&entry.data, Parts::of_request).unwrap_or_default()
+    }
+
+    fn of_request(request: InternalRaftRequest) -> Self {
         let mut parts = Parts {
             puts: Vec::from_iter(request.put),
             deletes: Vec::from_iter(request.delete_range),

@@ -198,6 +198,7 @@ pub fn read(
             "--unsafe-no-fsync: a crash of the machine loses writes that were acknowledged".into(),
         );
     }
+    warnings.extend(urls.peer.iter().filter_map(Url::peer_warning));
     let (tokens, bcrypt_cost) = authentication(values, &mut warnings)?;
     let tls = tls::read(values)?;
     let tracing =
@@ -779,6 +780,17 @@ mod tests {
         assert_eq!(config.node.initial_cluster, "default=http://localhost:2380");
         assert_eq!(config.node.election_ticks, 10);
         assert_eq!(config.node.quota_bytes, Some(2 << 30));
+    }
+
+    #[test]
+    fn a_peer_url_that_etcd_cannot_parse_gets_a_warning() {
+        let is_warned = |url: &str| {
+            let flag = format!("--initial-advertise-peer-urls={url}");
+            let warnings = config(&[&flag]).expect("valid").warnings;
+            warnings.iter().any(|line| line.contains("etcd 3.7 cannot"))
+        };
+        assert!(is_warned("http://[10.0.0.1]:2380"));
+        assert!(!is_warned("http://10.0.0.1:2380") && !is_warned("http://[fd00::1]:2380"));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use ferrite_cli::go_text::quote;
-use ferrite_net::url::UrlParts;
+use ferrite_net::url::{UrlParts, check_peer_url};
 
 /// A URL that a member listens on or advertises.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,6 +32,14 @@ impl Url {
     /// Returns the host; `None` for Unix sockets.
     pub fn host(&self) -> Option<&str> {
         self.parts().map(|(host, _)| host)
+    }
+
+    /// The warning for an advertised peer URL that etcd cannot parse. A refusal would stop the members that run with such a URL.
+    pub(super) fn peer_warning(&self) -> Option<String> {
+        let why = check_peer_url(&self.to_string()).err()?;
+        Some(format!(
+            "etcd 3.7 cannot run in a cluster that has this member's peer URL: {why}"
+        ))
     }
 
     /// Returns host and port without parsing them.

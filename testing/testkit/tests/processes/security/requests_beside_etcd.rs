@@ -137,6 +137,48 @@ async fn a_deeply_nested_transaction_ends_no_member() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ETCD_ORACLE_DIR"]
+async fn the_deepest_transaction_that_etcd_executes_ends_no_member() {
+    const LEVELS: usize = 4_999;
+    const FRAME_BYTES: usize = 16 << 10;
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().kinds(&[ServerKind::Etcd, ServerKind::Ferrite]);
+    let cluster = builder.extra_args(&["--max-txn-ops=10000"]).start().await;
+    cluster.leader().await;
+    // The library would encode the levels recursively.
+    let field = |number: u32, content: Vec<u8>| {
+        let mut encoded = Vec::new();
+        prost::encoding::bytes::encode(number, &content, &mut encoded);
+        encoded
+    };
+    let innermost = prost::Message::encode_to_vec(&nested_put("deep", 1));
+    let txn = (1..LEVELS).fold(innermost, |inner, _| field(2, field(4, inner)));
+    let mut frames = wire::frame(
+        wire::HEADERS,
+        wire::END_HEADERS,
+        1,
+        &wire::call("/etcdserverpb.KV/Txn", &[]),
+    );
+    for part in wire::message(false, &txn).chunks(FRAME_BYTES) {
+        frames.extend(wire::frame(wire::DATA, 0, 1, part));
+    }
+    frames.extend(wire::frame(wire::DATA, wire::END_STREAM, 1, &[]));
+    let mut etcd = Wire::open(cluster.member(0).endpoint()).await;
+    etcd.send(&frames).await;
+    // The response is larger than the connection's window, so only its beginning arrives.
+    assert!(etcd.next_of(wire::DATA).await.is_some());
+    drop(etcd);
+
+    let value = async || calls::get(&cluster.client(1), "deep").await;
+    assert_eq!(value().await.as_deref(), Some("value"));
+    cluster.member(1).kill9();
+    cluster.member(1).start();
+    cluster.wait_healthy().await;
+    assert_eq!(value().await.as_deref(), Some("value"));
+    cluster.hash_kv_all(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_field_with_the_wrong_wire_type_that_etcd_takes_ends_no_member() {
     let _turn = beside_others().await;
     let cluster = etcd_and_ferrite().await;
