@@ -53,7 +53,7 @@ use early_votes::EarlyVotes;
 use lost_commit::LostCommit;
 pub use lost_commit::Transfer;
 use priority::Priorities;
-use proposals::Held;
+use proposals::{Held, ProposedChange};
 use reads::ReadRound;
 use succession::Succession;
 pub use unconfirmed::Proposal;
@@ -302,6 +302,8 @@ pub struct RaftStage<R> {
     /// The membership changes that wait for a leader, each with the applied index of the membership against which it was checked.
     /// They have no time limit: each stays until its caller is dropped.
     held_changes: Vec<(ConfChange, LogIndex)>,
+    /// The membership changes that were passed to raft, and whose callers wait.
+    proposed_changes: Vec<ProposedChange>,
     held_forwarded: Vec<Message>,
     /// The cost of `held_forwarded`, in bytes.
     held_forwarded_cost: u64,
@@ -357,6 +359,7 @@ impl<R> RaftStage<R> {
             last_leader: MemberId::NONE,
             held: VecDeque::new(),
             held_changes: Vec::new(),
+            proposed_changes: Vec::new(),
             held_forwarded: Vec::new(),
             held_forwarded_cost: 0,
             proposals: Vec::new(),
@@ -518,10 +521,11 @@ impl<R> RaftStage<R> {
             } => self.propose_in_term(term, proposal, &leases, effects),
             Input::ProposeConfChange(change) => {
                 self.flush_proposals(effects);
+                let checked_at = self.raw.basic_status().applied;
                 if self.knows_leader() && self.held_changes.is_empty() {
-                    self.propose_change(&change, effects);
+                    self.propose_change(&change, checked_at, effects);
                 } else {
-                    self.hold_change(change, effects);
+                    self.hold_change(change, checked_at, effects);
                 }
             }
             Input::ProposeConfChangeAt { seen, change } => {
@@ -565,7 +569,7 @@ impl<R> RaftStage<R> {
                 (effects.send).extend(self.lost_commit.reminders(transfer));
             }
             Input::NewerDatabase(transfer, database) => self.lost_commit.note(transfer, database),
-            Input::Skipped => self.unconfirmed.clear(),
+            Input::Skipped => self.forget_proposed(),
             Input::EndTerm(term) => self.raw.end_term(term),
             Input::Unreachable(id) => {
                 self.witnesses.note_unreachable(id);
@@ -619,12 +623,11 @@ impl<R> RaftStage<R> {
             self.raw.storage_mut().set_hard_state(hard_state);
             self.changes.note_stored(hard_state.commit);
         }
+        if done.snapshot.is_some() {
+            self.forget_proposed();
+        }
         let storage = self.raw.storage_mut();
-        let installed = done.snapshot.map_or(Ok(()), |snapshot| {
-            // The snapshot may contain them.
-            self.unconfirmed.clear();
-            storage.apply_snapshot(snapshot)
-        });
+        let installed = (done.snapshot).map_or(Ok(()), |snapshot| storage.apply_snapshot(snapshot));
         let stored = installed.and_then(|()| storage.append(&done.entries));
         assert!(
             stored.is_ok(),
@@ -1056,6 +1059,68 @@ mod tests {
             assert_eq!(forwarded(stage.step([TICK])), is_waiting.then_some(message));
             assert_eq!(forwarded(stage.step([TICK])), None);
         }
+    }
+
+    /// Member 1 forwards the change 7 to the leader of term 2. It then applies one entry from the leader of `term`.
+    fn entry_after_forwarded_change(
+        term: Term,
+        kind: EntryType,
+    ) -> (RaftStage<u8>, Message, Vec<u64>) {
+        let mut stage = member(MemberId(1));
+        let change = Input::ProposeConfChange(ConfChange {
+            id: 7,
+            node_id: MemberId(4),
+            ..ConfChange::default()
+        });
+        let mut effects = stage.step([from_leader(MemberId(3), Term(2)), change]);
+        stage.step(persist(&mut effects));
+        let message = forwarded(effects).expect("a message");
+        let mut inputs = vec![Input::Peer(Message {
+            msg_type: MessageType::MsgApp as i32,
+            from: MemberId(3),
+            to: MemberId(1),
+            term,
+            log_term: Term(1),
+            index: LogIndex(1),
+            commit: LogIndex(2),
+            entries: vec![Entry {
+                term,
+                index: LogIndex(2),
+                entry_type: kind as i32,
+                ..Entry::default()
+            }],
+            ..Message::default()
+        })];
+        let mut dropped = Vec::new();
+        while !inputs.is_empty() {
+            let mut effects = stage.step(inputs);
+            inputs = persist(&mut effects);
+            inputs.extend(
+                effects
+                    .apply
+                    .into_iter()
+                    .map(|job| Input::Applied(job.responses)),
+            );
+            dropped.extend(effects.dropped);
+        }
+        assert_eq!(stage.core().basic_status().applied, LogIndex(2));
+        (stage, message, dropped)
+    }
+
+    #[test]
+    fn a_membership_change_fails_once_it_is_lost_with_its_leader() {
+        let dropped = |term| entry_after_forwarded_change(term, EntryType::EntryNormal).2;
+        assert_eq!((dropped(Term(2)), dropped(Term(3))), (vec![], vec![7]));
+    }
+
+    #[test]
+    fn a_returned_membership_change_fails_if_another_change_has_followed_its_check() {
+        let (mut stage, message, _) =
+            entry_after_forwarded_change(Term(2), EntryType::EntryConfChange);
+        stage.step_for_clients([Input::Unsent(message), TICK], |_| true);
+        let effects = stage.step([TICK]);
+        assert_eq!(effects.dropped, [7]);
+        assert_eq!(forwarded(effects), None);
     }
 
     /// Passes inputs to the members 1 and 2 at the same moment, then their messages to each other until there are none.

@@ -2,6 +2,7 @@
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Message};
+use ferrite_proto::{LogIndex, Term};
 use prost::Message as _;
 
 use super::addresses::changes;
@@ -22,6 +23,15 @@ pub(super) struct Held {
     ticks: usize,
 }
 
+/// A membership change that this member has proposed.
+#[derive(Debug, Clone)]
+pub(super) struct ProposedChange {
+    pub(super) id: u64,
+    term: Term,
+    /// The applied index when its checks had passed.
+    pub(super) checked_at: LogIndex,
+}
+
 impl<R> RaftStage<R> {
     /// Like [`RaftStage::step`], and decides which proposals are repeated. `is_waiting` tells whether a client waits for a request.
     ///
@@ -33,6 +43,7 @@ impl<R> RaftStage<R> {
         is_waiting: impl Fn(u64) -> bool,
     ) -> Effects<R> {
         (self.held_changes).retain(|(change, _)| is_waiting(change.id));
+        self.proposed_changes.retain(|it| is_waiting(it.id));
         let mut has_ticked = false;
         let inputs = inputs
             .into_iter()
@@ -41,7 +52,7 @@ impl<R> RaftStage<R> {
         if has_ticked {
             self.unconfirmed.retain(&is_waiting);
             self.held.retain(|held| is_waiting(held.proposal.id));
-            self.repeat_unsent(&is_waiting, &mut effects);
+            self.repeat_unsent(&mut effects);
         }
         if !injected_bug!("repeat-answered") {
             effects.lost.retain(|proposal| is_waiting(proposal.id));
@@ -88,8 +99,21 @@ impl<R> RaftStage<R> {
         }
     }
 
+    /// Forgets what this member has proposed, because it skips entries that may contain those proposals.
+    pub(super) fn forget_proposed(&mut self) {
+        self.unconfirmed.clear();
+        self.proposed_changes.clear();
+    }
+
     /// Finds the proposals of earlier terms once an entry of a later term is applied.
     pub(super) fn find_lost(&mut self, effects: &mut Effects<R>) {
+        // A lost membership change fails instead of being repeated, because its checks have counted the old leader as healthy.
+        if !self.proposed_changes.is_empty()
+            && let Ok(term) = self.raw.entry_term(self.raw.basic_status().applied)
+        {
+            let lost = self.proposed_changes.extract_if(.., |it| it.term < term);
+            effects.dropped.extend(lost.map(|it| it.id));
+        }
         let Some(first) = self.unconfirmed.first_term() else {
             return;
         };
@@ -111,16 +135,31 @@ impl<R> RaftStage<R> {
         (is_own_removal && self.is_indispensable()) || self.moves_needed_voter(change)
     }
 
-    pub(super) fn propose_change(&mut self, change: &ConfChange, effects: &mut Effects<R>) {
+    pub(super) fn propose_change(
+        &mut self,
+        change: &ConfChange,
+        checked_at: LogIndex,
+        effects: &mut Effects<R>,
+    ) {
         if self.would_block_writes(change) || self.raw.propose_conf_change(change).is_err() {
-            effects.dropped.push(change.id);
+            return effects.dropped.push(change.id);
         }
+        self.proposed_changes.push(ProposedChange {
+            id: change.id,
+            term: self.raw.term(),
+            checked_at,
+        });
     }
 
     /// Keeps a membership change for the next leader.
-    pub(super) fn hold_change(&mut self, change: ConfChange, effects: &mut Effects<R>) {
+    pub(super) fn hold_change(
+        &mut self,
+        change: ConfChange,
+        checked_at: LogIndex,
+        effects: &mut Effects<R>,
+    ) {
         match self.held_changes.len() < HELD_CHANGES_MAX {
-            true => (self.held_changes).push((change, self.raw.basic_status().applied)),
+            true => self.held_changes.push((change, checked_at)),
             false => effects.dropped.push(change.id),
         }
     }
@@ -135,7 +174,7 @@ impl<R> RaftStage<R> {
         // The entries among the earlier inputs of this batch count too.
         self.settle(effects);
         match self.changes.last.max(self.raw.config_index()) <= checked_at {
-            true => self.propose_change(&first, effects),
+            true => self.propose_change(&first, checked_at, effects),
             false => effects.dropped.push(first.id),
         }
         effects.dropped.extend(held.map(|(change, _)| change.id));
@@ -154,7 +193,7 @@ impl<R> RaftStage<R> {
             && pending <= seen.index
             && pending.min(self.changes.last) <= known
         {
-            true => self.propose_change(change, effects),
+            true => self.propose_change(change, seen.index, effects),
             false => effects.dropped.push(change.id),
         }
     }

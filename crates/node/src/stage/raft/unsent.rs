@@ -36,15 +36,14 @@ impl Unsent {
 
 impl<R> RaftStage<R> {
     /// Repeats the returned proposals for which a client of this member still waits.
-    pub(super) fn repeat_unsent(
-        &mut self,
-        is_waiting: impl Fn(u64) -> bool,
-        effects: &mut Effects<R>,
-    ) {
+    pub(super) fn repeat_unsent(&mut self, effects: &mut Effects<R>) {
         let Unsent { requests, changes } = std::mem::take(&mut self.unsent);
-        // A membership change is never repeated in a later term, so the returned copy is its only one.
-        for change in changes.into_iter().filter(|change| is_waiting(change.id)) {
-            self.hold_change(change, effects);
+        // A membership change is repeated only here, so the returned copy is its only one.
+        for change in changes {
+            if let Some(at) = (self.proposed_changes.iter()).position(|it| it.id == change.id) {
+                let checked_at = self.proposed_changes.remove(at).checked_at;
+                self.hold_change(change, checked_at, effects);
+            }
         }
         if requests.is_empty() {
             return;
