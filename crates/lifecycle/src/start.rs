@@ -205,10 +205,9 @@ pub fn decide(flags: &Flags, directory: Directory, answers: &Answers) -> Step {
     let restored = sources(answers)
         .find(|(_, it)| it.history.is_restored() && it.cluster.id == flags.listed.id)
         .map(|(url, _)| Obstacle::Restored(url.clone()));
-    let mut witnesses = sources(answers).flat_map(|(_, it)| it.cluster.witnesses());
-    if let Some(other) =
-        witnesses.find(|it| flags.is_witness && !same_urls(&real_urls(it), flags.own_urls()))
-    {
+    let newest = newest_list(answers);
+    let is_other = |it: &&Member| flags.is_witness && !same_urls(&real_urls(it), flags.own_urls());
+    if let Some(other) = newest.iter().flat_map(Cluster::witnesses).find(is_other) {
         return Step::End(Obstacle::SecondWitness(other.plain_name().to_owned()));
     }
     if !flags.auto_rejoin {
@@ -221,7 +220,7 @@ pub fn decide(flags: &Flags, directory: Directory, answers: &Answers) -> Step {
             .filter(|_| flags.is_new && !sources(answers).any(|(_, it)| has_run(it)))
         {
             Some(obstacle) => Step::End(obstacle),
-            None => Step::FollowFlags(newest_list(answers)),
+            None => Step::FollowFlags(newest),
         };
     }
     if sources(answers).any(|(_, running)| !running.is_untouched) {

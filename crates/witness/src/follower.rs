@@ -280,7 +280,8 @@ impl Witness {
             true => FROM_WITNESS,
             false => LogIndex::ZERO,
         };
-        self.at_once.push(Message {
+        // The others conclude from a publication that the witness has stored an entry of a leader.
+        self.respond(Message {
             term: Term::ZERO,
             commit,
             entries,
@@ -300,7 +301,7 @@ impl Witness {
         }
     }
 
-    /// Queues a response. It replaces an earlier one of its kind, so that a stalled disk fills no memory.
+    /// Queues a message that waits for the disk. It replaces an earlier one of its kind, so that a stalled disk fills no memory.
     fn respond(&mut self, response: Message) {
         self.after_sync
             .retain(|it| (it.msg_type, it.to) != (response.msg_type, response.to));

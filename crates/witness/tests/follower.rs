@@ -1,6 +1,8 @@
-//! The witness beside a leader that is removed or deposed, and after a stall of its disk.
+//! The witness at its first start, beside a leader that is removed or deposed, and after a stall of its disk.
 
 use ferrite_membership::{Cluster, ClusterId, Member};
+use ferrite_proto::etcdserverpb::InternalRaftRequest;
+use ferrite_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_witness::{Record, Witness, wire};
@@ -93,6 +95,35 @@ fn a_witness_that_stands_in_stores_no_entry_after_the_removal_of_its_leader() {
     }
     assert!(witness.record().cluster.is_removed(LEADER));
     assert_eq!(witness.record().last(), (TERM, REMOVAL));
+}
+
+/// After a crash, a published witness with the record of its bootstrap would count as one that has lost its log.
+#[test]
+fn a_witness_publishes_itself_only_after_it_has_stored_an_entry_of_its_leader() {
+    let record = new_record();
+    let first_term = record.last().0;
+    let mut witness = Witness::new(record, "w", 10);
+    let publication = InternalRaftRequest {
+        cluster_member_attr_set: Some(ClusterMemberAttrSetRequest {
+            member_id: LEADER,
+            member_attributes: Some(Attributes {
+                name: "leader".into(),
+                client_urls: vec!["http://leader:2379".into()],
+            }),
+        }),
+        ..InternalRaftRequest::default()
+    };
+    let entry = Entry {
+        index: REMOVAL,
+        data: publication.encode_to_vec().into(),
+        ..Entry::default()
+    };
+    witness.step(append(first_term, entry)).expect("no fault");
+    witness.tick(Default::default());
+    let is_proposal = |it: &Message| it.msg_type() == MessageType::MsgProp;
+    assert!(!witness.take_messages().iter().any(is_proposal));
+    let (write, after_sync) = witness.take_write();
+    assert!(write.is_some() && after_sync.iter().any(is_proposal));
 }
 
 #[test]

@@ -299,7 +299,7 @@ impl World {
                 self.refused(reader);
             }
         }
-        for id in effects.dropped {
+        for id in effects.dropped.into_iter().chain(effects.blocking_changes) {
             self.refused(id);
         }
         for proposal in effects.lost {

@@ -3,3 +3,4 @@
 mod history;
 mod removal;
 mod repair;
+mod start;

@@ -61,16 +61,8 @@ impl Node {
         if self.config().strict_reconfig_check {
             self.may_remove(id)?;
         }
-        match self
-            .configure(ConfChangeType::ConfChangeRemoveNode, id, String::new())
+        self.configure(ConfChangeType::ConfChangeRemoveNode, id, String::new())
             .await
-        {
-            // The raft stage refuses to remove a leader that may have the only copy.
-            Err(Error::Dropped) if self.published().cluster().witnesses().next().is_some() => {
-                Err(Error::Unhealthy)
-            }
-            outcome => outcome,
-        }
     }
 
     /// Another member may have answered a change that this one has not applied. The checks must see it, and raft would drop the next.
@@ -130,12 +122,8 @@ impl Node {
             peer_urls,
             ..Member::default()
         };
-        let updated = self.configure(ConfChangeType::ConfChangeUpdateNode, id, member.to_json());
-        match updated.await {
-            // Only the leader's raft stage knows whether the connected voters store what they get.
-            Err(Error::Dropped) if self.config().join.is_some() => Err(Error::Unhealthy),
-            outcome => outcome,
-        }
+        self.configure(ConfChangeType::ConfChangeUpdateNode, id, member.to_json())
+            .await
     }
 
     /// Ends this member as removed, because another one has stated that.

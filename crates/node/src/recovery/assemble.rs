@@ -94,6 +94,7 @@ pub fn assemble<R>(
             election_ticks: config.election_ticks,
             read_retry_ticks: ticks(READ_RETRY_MS).max(1),
             hold_ticks: ticks(config.request_timeout().as_millis()),
+            strict_reconfig_check: config.strict_reconfig_check,
             catchup_entries: config.snapshot_catchup_entries,
             log_bytes_max: config.budget().bytes(Share::Log) as u64,
             catch_up: CatchUpLimits {

@@ -384,6 +384,9 @@ impl RaftThread {
         for id in effects.dropped {
             self.links.waiters.answer(id, Err(Error::Dropped));
         }
+        for id in effects.blocking_changes {
+            self.links.waiters.answer(id, Err(Error::Unhealthy));
+        }
         let lost = effects.lost.into_iter();
         self.links
             .raft

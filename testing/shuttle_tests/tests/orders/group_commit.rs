@@ -100,6 +100,7 @@ fn stage() -> RaftStage<()> {
         election_ticks: 10,
         read_retry_ticks: 5,
         hold_ticks: 70,
+        strict_reconfig_check: true,
         catchup_entries: 100,
         log_bytes_max: 1 << 20,
         pre_vote: true,

@@ -200,6 +200,8 @@ pub struct Effects<R> {
     pub reads_failed: Vec<Vec<R>>,
     /// IDs of the proposals that raft dropped.
     pub dropped: Vec<u64>,
+    /// IDs of the membership changes that this leader has refused, because they would stop the writes.
+    pub blocking_changes: Vec<u64>,
     /// Proposals that have not left this member, and those of an earlier term whose entries are all applied.
     /// [`RaftStage::step_for_clients`] leaves only those that were lost; propose each of them again.
     pub lost: Vec<Proposal>,
@@ -226,6 +228,7 @@ impl<R> Default for Effects<R> {
             reads_ready: Vec::new(),
             reads_failed: Vec::new(),
             dropped: Vec::new(),
+            blocking_changes: Vec::new(),
             lost: Vec::new(),
             leader_changed: false,
             rejected_messages: Vec::new(),
@@ -246,6 +249,7 @@ impl<R> Effects<R> {
             && self.reads_ready.is_empty()
             && self.reads_failed.is_empty()
             && self.dropped.is_empty()
+            && self.blocking_changes.is_empty()
             && self.lost.is_empty()
             && self.rejected_messages.is_empty()
             && !self.has_failed_trial
@@ -267,6 +271,8 @@ pub struct Params {
     pub read_retry_ticks: usize,
     /// The request timeout. A proposal is dropped after waiting this many ticks for a leader.
     pub hold_ticks: usize,
+    /// `--strict-reconfig-check`.
+    pub strict_reconfig_check: bool,
     /// Entries before the durable index that are kept in memory for slow followers.
     pub catchup_entries: u64,
     /// Bytes of durable entries kept in memory for slow followers. A follower that needs older entries gets a
@@ -519,15 +525,7 @@ impl<R> RaftStage<R> {
                 proposal,
                 leases,
             } => self.propose_in_term(term, proposal, &leases, effects),
-            Input::ProposeConfChange(change) => {
-                self.flush_proposals(effects);
-                let checked_at = self.raw.basic_status().applied;
-                if self.knows_leader() && self.held_changes.is_empty() {
-                    self.propose_change(&change, checked_at, effects);
-                } else {
-                    self.hold_change(change, checked_at, effects);
-                }
-            }
+            Input::ProposeConfChange(change) => self.propose_or_hold_change(change, effects),
             Input::ProposeConfChangeAt { seen, change } => {
                 self.propose_change_at(seen, &change, effects)
             }
@@ -845,6 +843,7 @@ mod tests {
             election_ticks: 10,
             read_retry_ticks: 5,
             hold_ticks: 12,
+            strict_reconfig_check: true,
             catchup_entries: 1,
             log_bytes_max: 1,
             pre_vote: true,

@@ -128,20 +128,37 @@ impl<R> RaftStage<R> {
         }
     }
 
-    /// Whether this leader could not commit a change, although it commits writes. No later write could pass that change.
+    /// Whether a change would stop the writes that this leader commits.
     fn would_block_writes(&self, change: &ConfChange) -> bool {
-        let is_own_removal = (change.change_type, change.node_id)
-            == (ConfChangeType::ConfChangeRemoveNode as i32, self.params.id);
-        (is_own_removal && self.is_indispensable()) || self.moves_needed_voter(change)
+        if change.change_type != ConfChangeType::ConfChangeRemoveNode as i32 {
+            return self.moves_needed_voter(change);
+        }
+        (change.node_id == self.params.id && self.is_indispensable())
+            || (self.params.strict_reconfig_check
+                && self.raw.is_leader()
+                && self.stands_in_for_stalled_disk(change.node_id))
     }
 
-    pub(super) fn propose_change(
+    pub(super) fn propose_or_hold_change(&mut self, change: ConfChange, effects: &mut Effects<R>) {
+        self.flush_proposals(effects);
+        let checked_at = self.raw.basic_status().applied;
+        if self.knows_leader() && self.held_changes.is_empty() {
+            self.propose_change(&change, checked_at, effects);
+        } else {
+            self.hold_change(change, checked_at, effects);
+        }
+    }
+
+    fn propose_change(
         &mut self,
         change: &ConfChange,
         checked_at: LogIndex,
         effects: &mut Effects<R>,
     ) {
-        if self.would_block_writes(change) || self.raw.propose_conf_change(change).is_err() {
+        if self.would_block_writes(change) {
+            return effects.blocking_changes.push(change.id);
+        }
+        if self.raw.propose_conf_change(change).is_err() {
             return effects.dropped.push(change.id);
         }
         self.proposed_changes.push(ProposedChange {

@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use ferrite_testkit::ServerKind::{Etcd, Ferrite};
 use ferrite_testkit::{
-    Builder, Cluster, calls, put_until_accepted, requests, run_ferrite, wait_until,
+    Builder, Cluster, WAIT_TIMEOUT, calls, eventually, put_until_accepted, requests, run_ferrite,
+    wait_until,
 };
 use tokio_stream::StreamExt as _;
 
 use crate::api::slow_apply::{next, renew};
 use crate::limits::fairness::sample;
+use crate::membership::by_join::new_url;
 use crate::support::wire;
 use crate::{beside_others, get, http_get, put};
 
@@ -127,7 +129,7 @@ async fn clients_are_sent_away(
         put(&leader, "key", &value).await;
     }
     member.await_log("sends its clients to the others").await;
-    let end = tokio::time::timeout(ferrite_testkit::WAIT_TIMEOUT, events.message()).await;
+    let end = tokio::time::timeout(WAIT_TIMEOUT, events.message()).await;
     assert!(end.expect("the watch ends").is_err());
     assert!(
         client
@@ -241,7 +243,7 @@ async fn etcd_can_force_a_killed_member_without_losing_its_last_write() {
     tokio::time::sleep(Duration::from_secs(2)).await;
     member.kill9();
     member.start_as_with(Etcd, &["--force-new-cluster"]);
-    member.ready(ferrite_testkit::WAIT_TIMEOUT).await;
+    member.ready(WAIT_TIMEOUT).await;
     assert_eq!(
         get(&cluster.client(0), "key").await.as_deref(),
         Some("last")
@@ -259,7 +261,7 @@ async fn a_member_that_falls_behind_a_change_of_the_membership_answers_its_calle
     .await;
     let mut config =
         ferrite_testkit::ClientConfig::new(vec![cluster.member(1).endpoint().to_owned()]);
-    config.call_timeout = Some(ferrite_testkit::WAIT_TIMEOUT);
+    config.call_timeout = Some(WAIT_TIMEOUT);
     let client = ferrite_testkit::Client::new(config).expect("a client");
     let (member, other) = (cluster.member(1), cluster.client(1));
     let request = tokio_stream::once(requests::watch("key", 0));
@@ -285,4 +287,40 @@ async fn a_member_that_falls_behind_a_change_of_the_membership_answers_its_calle
         calls::add_member(&client, requests::add_learner(url)),
         disk_returns
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn beside_a_hanging_disk_only_its_own_member_can_be_removed() {
+    let _turn = beside_others().await;
+    let cluster = three_members(Cluster::builder().members(3)).await;
+    let id = async |member| {
+        let header = calls::status(&cluster.client(member)).await.header;
+        header.expect("a header").member_id
+    };
+    let (leader, ids) = (cluster.client(0), [id(0).await, id(1).await, id(2).await]);
+    // etcd's own check refuses every change until the members have been connected for five seconds.
+    let learner = eventually("a learner is added", WAIT_TIMEOUT, async || {
+        let request = requests::add_learner(new_url());
+        let added = leader.cluster().member_add(request).await.ok()?;
+        added.into_inner().member
+    })
+    .await;
+    calls::remove_member(&leader, learner.id).await;
+    cluster.wait_healthy().await;
+
+    let hanging = cluster.member(2);
+    hanging.set_sync_time(Duration::MAX);
+    put(&leader, "before", "value").await;
+    (hanging.await_log("the disk of the write-ahead log does not answer")).await;
+    // The first read sends a heartbeat. The second follows it, and the third follows the response with the report.
+    for member in [0, 2, 2] {
+        get(&cluster.client(member), "before").await;
+    }
+    for sound in &ids[..2] {
+        let refusal = calls::try_remove_member(&leader, *sound).await;
+        let refusal = refusal.expect_err("a removal of a sound member");
+        assert_eq!(refusal.message(), "etcdserver: unhealthy cluster");
+    }
+    calls::remove_member(&leader, ids[2]).await;
+    put(&leader, "after", "value").await;
 }
