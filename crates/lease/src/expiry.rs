@@ -220,15 +220,12 @@ impl Expiry {
         }
     }
 
-    /// The remaining TTL in whole seconds, rounded towards zero; negative after expiry. `None` if this member does
-    /// not track the lease.
+    /// The remaining TTL in whole seconds, rounded down. `None` if this member does not track the lease.
+    ///
+    /// It is 0 after the deadline: clients take -1 for a revoked lease, but a new leader may still extend this one.
     pub fn remaining_seconds(&self, id: i64, now: Duration) -> Option<i64> {
         let deadline = self.primary.as_ref()?.timers.get(&id)?.deadline;
-        let whole = |left: Duration| i64::try_from(left.as_secs()).unwrap_or(i64::MAX);
-        Some(match deadline.checked_sub(now) {
-            Some(left) => whole(left),
-            None => -whole(now.saturating_sub(deadline)),
-        })
+        Some(i64::try_from(deadline.saturating_sub(now).as_secs()).unwrap_or(i64::MAX))
     }
 
     /// Whether this member tracks the lease, and its deadline has passed.

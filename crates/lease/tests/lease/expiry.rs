@@ -69,7 +69,7 @@ fn an_expired_lease_is_not_renewed_and_its_revocation_is_retried() {
     assert_eq!(expiry.renew(1, 2, s(3)), Renewal::Expired);
     assert_eq!(
         expiry.remaining_seconds(1, Duration::from_millis(3_900)),
-        Some(-1)
+        Some(0)
     );
     expiry.revoked(3);
     assert_eq!(expiry.renew(3, 1, s(3)), Renewal::NotFound);
@@ -261,7 +261,7 @@ proptest! {
             prop_assert_eq!(expiry.next_due(), next);
             for id in 1..8 {
                 let left = timers.as_ref().and_then(|timers| timers.get(&id)).map(|(end, _)| {
-                    (end.as_millis() as i64 - now.as_millis() as i64) / 1_000
+                    (end.as_millis() as i64 - now.as_millis() as i64).max(0) / 1_000
                 });
                 prop_assert_eq!(expiry.remaining_seconds(id, now), left);
             }
