@@ -177,8 +177,12 @@ pub(crate) enum ReadMode {
     Handling = 1,
     /// Sending a stream, on which the peer sends nothing.
     Silent = 2,
+    /// Sending a database. The peer sends nothing, and may wait for its disk, so a write may take [`STALL_TIMEOUT`].
+    Download = 3,
 }
 
+/// The transfer of a database fails if the receiver accepts no data for this long. It may be waiting for its disk.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for reading a request, as for etcd's peer server.
 const REQUEST_READ_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -198,7 +202,11 @@ impl ConnState {
     }
 
     pub(crate) fn is_silent(&self) -> bool {
-        self.mode.load(Ordering::Relaxed) & 3 == ReadMode::Silent as u64
+        self.has_mode(ReadMode::Silent)
+    }
+
+    fn has_mode(&self, mode: ReadMode) -> bool {
+        self.mode.load(Ordering::Relaxed) & 3 == mode as u64
     }
 
     /// Takes the error that ended the connection, if there was one.
@@ -227,6 +235,11 @@ impl Stall {
         self.since = None;
     }
 
+    /// Lets the time of a pending operation begin again.
+    fn restart(&mut self) {
+        self.since = self.since.map(|_| Instant::now());
+    }
+
     /// Called while the operation is pending. Ready once it has been pending for `limit`.
     fn poll_expired(&mut self, cx: &mut Context<'_>, limit: Duration) -> Poll<()> {
         let since = *self.since.get_or_insert_with(Instant::now);
@@ -247,7 +260,8 @@ impl Stall {
     }
 }
 
-/// A connection whose reads and writes fail after too long without progress.
+/// A connection whose reads and writes fail after too long without progress. Written bytes are progress for a read too, because
+/// the HTTP library reads all the time, and the peer answers only after the last byte.
 pub(crate) struct DeadlineIo {
     io: BoxedIo,
     state: Arc<ConnState>,
@@ -276,6 +290,24 @@ impl DeadlineIo {
         }
     }
 
+    fn after_bytes(
+        &mut self,
+        cx: &mut Context<'_>,
+        result: Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(Ok(1..)) = result {
+            self.reading.restart();
+        }
+        self.after_write(cx, result)
+    }
+
+    fn write_limit(&self) -> Option<Duration> {
+        match self.state.has_mode(ReadMode::Download) {
+            true => self.write_limit.map(|limit| limit.max(STALL_TIMEOUT)),
+            false => self.write_limit,
+        }
+    }
+
     fn after_write<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -289,7 +321,7 @@ impl DeadlineIo {
                 }
                 result
             }
-            Poll::Pending => match self.write_limit {
+            Poll::Pending => match self.write_limit() {
                 Some(limit) if self.writing.poll_expired(cx, limit).is_ready() => {
                     let error = io::Error::new(io::ErrorKind::TimedOut, "write tcp: i/o timeout");
                     self.state.record(&error);
@@ -323,7 +355,7 @@ impl AsyncRead for DeadlineIo {
         }
         let limit = match (mode & 3, this.read_limit) {
             (_, None) => return Poll::Pending,
-            (m, _) if m == ReadMode::Silent as u64 => return Poll::Pending,
+            (m, _) if m >= ReadMode::Silent as u64 => return Poll::Pending,
             (m, _) if m == ReadMode::Handling as u64 => REQUEST_READ_TIMEOUT,
             (_, Some(limit)) => limit,
         };
@@ -343,7 +375,7 @@ impl AsyncWrite for DeadlineIo {
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.io).poll_write(cx, buf);
-        self.after_write(cx, result)
+        self.after_bytes(cx, result)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -361,10 +393,55 @@ impl AsyncWrite for DeadlineIo {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
-        self.after_write(cx, result)
+        self.after_bytes(cx, result)
     }
 
     fn is_write_vectored(&self) -> bool {
         self.io.is_write_vectored()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
+    use tokio::time::timeout;
+
+    use super::*;
+
+    const LIMIT: Duration = Duration::from_secs(1);
+
+    /// A connection with room for one byte, and its other end.
+    fn connection(mode: ReadMode) -> (DeadlineIo, DuplexStream) {
+        let ((own, peer), state) = (tokio::io::duplex(1), Arc::new(ConnState::default()));
+        state.set_mode(mode);
+        let own = DeadlineIo::new(Box::new(own), state, Some(LIMIT), Some(LIMIT));
+        (own, peer)
+    }
+
+    #[tokio::test]
+    async fn the_time_for_a_response_begins_after_the_last_byte() {
+        let (mut own, _peer) = connection(ReadMode::Waiting);
+        assert!(timeout(Duration::ZERO, own.read_u8()).await.is_err());
+        tokio::time::sleep(LIMIT).await;
+        let last_byte = Instant::now();
+        own.write_u8(0).await.expect("room for a byte");
+        let error = own.read_u8().await.expect_err("no response");
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        assert!(last_byte.elapsed() >= LIMIT);
+    }
+
+    #[tokio::test]
+    async fn a_download_outlasts_the_limits_of_other_responses() {
+        let fails = async |mode| {
+            let (own, _peer) = connection(mode);
+            let (mut reader, mut writer) = tokio::io::split(own);
+            let (read, written) = tokio::join!(
+                timeout(2 * LIMIT, reader.read_u8()),
+                timeout(2 * LIMIT, writer.write_all(&[0; 2]))
+            );
+            (read.is_ok(), written.is_ok())
+        };
+        assert_eq!(fails(ReadMode::Waiting).await, (true, true));
+        assert_eq!(fails(ReadMode::Download).await, (false, false));
     }
 }

@@ -340,7 +340,8 @@ impl Server {
         let is_download = path == FETCH_PATH;
         let mut response = (self.fallback)(request).await;
         if is_download {
-            // The response may take minutes, in which the connection must not count as idle.
+            // No later request may inherit this mode.
+            conn.set_mode(ReadMode::Download);
             response
                 .headers_mut()
                 .insert(CONNECTION, HeaderValue::from_static("close"));

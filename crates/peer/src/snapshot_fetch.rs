@@ -12,8 +12,7 @@ use hyper::body::Incoming;
 use crate::body::{BoxError, full_body};
 use crate::client::{Conn, FetchError, HttpClient, Timeouts};
 use crate::codec::{MESSAGE_LIMIT, MessageDecoder};
-use crate::conn::Dialer;
-use crate::snapshot_send::STALL_TIMEOUT;
+use crate::conn::{Dialer, STALL_TIMEOUT};
 use crate::url::PeerUrl;
 
 /// A GET of this path returns a [`SnapshotOffer`]. A POST with a [`SnapshotRequest`] returns the database.

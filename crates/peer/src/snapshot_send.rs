@@ -17,6 +17,7 @@ use crate::body::{Body, ChannelBody};
 use crate::client::{Conn, FetchError, HttpReply, Timeouts};
 use crate::codec::encode_message;
 use crate::config::SnapshotSource;
+use crate::conn::STALL_TIMEOUT;
 use crate::format::hex;
 use crate::peer::Peer;
 use crate::pipeline::{PostError, check_answer};
@@ -28,8 +29,6 @@ const MAX_IN_FLIGHT: u64 = 16;
 /// Bytes read from the file at a time, and most chunks that wait for the socket.
 const CHUNK: usize = 256 << 10;
 const CHUNKS: usize = 4;
-/// A transfer fails if the receiver accepts no data for this long. It may be waiting for its disk.
-pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// After the last byte, the receiver has this long to sync the file and respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time limit for the rest of a response that has begun.

@@ -341,15 +341,8 @@ impl Segment {
     }
 
     /// Fails if a length field that seems to end the log was synced.
-    fn check_end(&mut self, offset: u64, field: u64) -> Result<(), Error> {
-        let body_at = offset + FRAME_BYTES as u64;
-        if !self.last || body_at >= self.len {
-            return Ok(());
-        }
-        // If the record confirms the length, the rest of the file is its data, in which a client may have stored anything.
-        let length = record::announced_length(self.bytes(body_at, record::HEAD_BYTES_MAX)?);
-        let is_confirmed = field != 0 && length == Some(record::decode_frame_size(field).0);
-        if is_confirmed || !self.were_synced(offset, &field.to_le_bytes())? {
+    fn check_end(&self, offset: u64, field: u64) -> Result<(), Error> {
+        if !self.last || !self.were_synced(offset, &field.to_le_bytes())? {
             return Ok(());
         }
         Err(Error::Malformed {

@@ -10,10 +10,6 @@ use prost::encoding::{decode_key, decode_varint, encode_varint, encoded_len_vari
 /// Bytes of the length field.
 pub const FRAME_BYTES: usize = 8;
 
-/// A bit of the length field which says that all earlier records were synced before this one was written. etcd and earlier
-/// versions of Ferrite ignore it.
-pub const AFTER_SYNC: u64 = 1 << 62;
-
 /// The IDs of the member and the cluster. Every segment has this record near its start.
 pub const METADATA: i64 = 1;
 /// A raft entry.
@@ -63,24 +59,27 @@ pub fn encode_frame_size(len: usize) -> (u64, usize) {
 
 /// Appends one framed record to `out` and returns the new running checksum.
 pub fn append(out: &mut Vec<u8>, kind: i64, data: &[u8], crc: u32) -> u32 {
-    let (crc, padding) = append_start(out, kind, data, &[], crc);
+    let (crc, padding) = append_start(out, kind, data, &[], crc, 0);
     out.resize(out.len() + padding, 0);
     crc
 }
 
 /// Appends the start of a framed record whose data is `data` and then `rest`. The caller writes `rest` after it, and then the
 /// padding. Returns the new running checksum and the number of zeros of the padding.
+///
+/// `mark` is 0 or a sync mark. It is stored above the 32 bits of the checksum, where every reader of protobuf ignores it.
 pub fn append_start(
     out: &mut Vec<u8>,
     kind: i64,
     data: &[u8],
     rest: &[u8],
     crc: u32,
+    mark: u32,
 ) -> (u32, usize) {
     let crc = crc32c::crc32c_append(crc32c::crc32c_append(crc, data), rest);
     let data_len = data.len() + rest.len();
-    let kind = kind as u64;
-    let mut len = 1 + encoded_len_varint(kind) + 1 + encoded_len_varint(u64::from(crc));
+    let (kind, marked_crc) = (kind as u64, u64::from(mark) << 32 | u64::from(crc));
+    let mut len = 1 + encoded_len_varint(kind) + 1 + encoded_len_varint(marked_crc);
     if data_len > 0 {
         len += 1 + encoded_len_varint(data_len as u64) + data_len;
     }
@@ -91,7 +90,7 @@ pub fn append_start(
     out.push(0x08);
     encode_varint(kind, out);
     out.push(0x10);
-    encode_varint(u64::from(crc), out);
+    encode_varint(marked_crc, out);
     if data_len > 0 {
         out.push(0x1a);
         encode_varint(data_len as u64, out);
@@ -163,6 +162,14 @@ pub fn looks_torn(bytes: &[u8], offset: u64) -> bool {
 
 /// Most bytes of a record before its data: three tags and three numbers.
 pub(crate) const HEAD_BYTES_MAX: usize = 33;
+
+/// Returns the sync mark in the first bytes of a record, or 0.
+pub(crate) fn mark(head: &[u8]) -> Option<u32> {
+    let mut rest = head.strip_prefix(&[0x08])?;
+    decode_varint(&mut rest).ok()?;
+    rest = rest.strip_prefix(&[0x10])?;
+    Some((decode_varint(&mut rest).ok()? >> 32) as u32)
+}
 
 /// Returns the length of a record with data from its first bytes, whatever its frame says.
 pub(crate) fn announced_length(head: &[u8]) -> Option<u64> {

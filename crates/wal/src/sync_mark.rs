@@ -1,16 +1,22 @@
 //! Tells damage from a crash where the log seems to end.
 //!
-//! A crash affects only what was written after the last sync. So if a later frame has the mark [`AFTER_SYNC`], the log does not end
-//! there, and cutting it would lose acknowledged entries.
+//! A crash affects only what was written after the last sync. The first record after each sync has a mark. If a marked record follows,
+//! the log does not end there, and cutting it would lose acknowledged entries. A mark names its own position, so a copy of a log
+//! in a client's value has none.
 
 use std::io;
 
 use crate::fs::LogFile;
 use crate::read_errors::{is_eio, read_once};
-use crate::record::{self, AFTER_SYNC, FRAME_BYTES, HEAD_BYTES_MAX};
+use crate::record::{self, FRAME_BYTES, HEAD_BYTES_MAX};
 
 /// Bytes searched at once.
 const BLOCK_BYTES: usize = 256 << 10;
+
+/// The mark of a frame at this offset of its segment.
+pub(crate) fn mark_at(offset: u64) -> u32 {
+    (offset / FRAME_BYTES as u64) as u32
+}
 
 /// Whether these bytes, which were read at `offset`, were synced.
 pub(crate) fn were_synced(file: &dyn LogFile, offset: u64, bytes: &[u8]) -> io::Result<bool> {
@@ -36,18 +42,19 @@ fn has_mark(file: &dyn LogFile, start: u64) -> io::Result<bool> {
         }
         let is_unused = block == vec![0; block.len()];
         let mut positions = (0..block.len()).step_by(FRAME_BYTES);
-        if !is_unused && positions.any(|at| is_marked_frame(&block[at..])) {
+        if !is_unused && positions.any(|at| is_marked_frame(&block[at..], offset + at as u64)) {
             return Ok(true);
         }
     }
     Ok(false)
 }
 
-fn is_marked_frame(bytes: &[u8]) -> bool {
+fn is_marked_frame(bytes: &[u8], offset: u64) -> bool {
     bytes.split_first_chunk().is_some_and(|(field, head)| {
         let field = u64::from_le_bytes(*field);
         let (length, _) = record::decode_frame_size(field);
-        field == record::encode_frame_size(length as usize).0 | AFTER_SYNC
+        record::mark(head) == Some(mark_at(offset))
+            && field == record::encode_frame_size(length as usize).0
             && record::announced_length(head) == Some(length)
     })
 }

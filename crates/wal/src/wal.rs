@@ -68,7 +68,7 @@ pub struct Wal {
     position: u64,
     buffer: Vec<u8>,
     scratch: Vec<u8>,
-    /// Whether this process has synced the log since its last write.
+    /// Whether this process has synced the log since its last record.
     is_synced: bool,
     /// Message of the first failure.
     failed: Option<String>,
@@ -554,8 +554,21 @@ impl Wal {
         if message.encode(&mut self.scratch).is_err() {
             unreachable!("a vector grows as needed");
         }
-        self.crc = record::append(&mut self.buffer, kind, &self.scratch, self.crc);
+        let padding = self.append_start(kind, &[]);
+        self.buffer.resize(self.buffer.len() + padding, 0);
         self.flush_if_full()
+    }
+
+    /// Buffers the start of a record whose data is the scratch buffer and then `rest`. Returns the length of its padding.
+    fn append_start(&mut self, kind: i64, rest: &[u8]) -> usize {
+        let mark = match std::mem::take(&mut self.is_synced) && self.buffer.is_empty() {
+            true => crate::sync_mark::mark_at(self.position),
+            false => 0,
+        };
+        let (crc, padding) =
+            record::append_start(&mut self.buffer, kind, &self.scratch, rest, self.crc, mark);
+        self.crc = crc;
+        padding
     }
 
     fn flush_if_full(&mut self) -> Result<(), Error> {
@@ -572,10 +585,8 @@ impl Wal {
         }
         self.scratch.clear();
         entry.encode_before_data(&mut self.scratch);
-        let (start, data) = (&self.scratch, &entry.data);
-        let (crc, padding) =
-            record::append_start(&mut self.buffer, record::ENTRY, start, data, self.crc);
-        self.crc = crc;
+        let data = &entry.data;
+        let padding = self.append_start(record::ENTRY, data);
         if entry.has_large_data() {
             // The two writes meet at the border of a sector. A power failure could otherwise leave a sector with only the first
             // part, and the reader takes a record for torn only if its whole part of a sector is zero.
@@ -600,11 +611,6 @@ impl Wal {
     /// Writes the buffer, then `data`, then `padding` zeros.
     fn write(&mut self, data: &[u8], padding: usize) -> Result<(), Error> {
         assert_eq!(self.position % 8, 0, "records start at multiples of 8");
-        if std::mem::take(&mut self.is_synced)
-            && let Some(field) = self.buffer.first_chunk_mut()
-        {
-            *field = (u64::from_le_bytes(*field) | record::AFTER_SYNC).to_le_bytes();
-        }
         let data_at = self.end();
         let data_end = data_at + data.len() as u64;
         let end = data_end + padding as u64;

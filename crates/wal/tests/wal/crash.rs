@@ -251,3 +251,26 @@ fn no_overwritten_sector_before_a_sync_ends_the_log_early() {
         }
     }
 }
+
+#[test]
+fn a_copy_of_a_log_in_a_torn_entry_is_no_proof_of_a_sync() {
+    let path = Path::new(DIR).join("0000000000000000-0000000000000000.wal");
+    let term = ferrite_proto::Term(1);
+    for alignment in 0..8 {
+        let fs = disk(1);
+        let mut wal = Wal::create(Path::new(DIR), &metadata(), options(&fs, 80_000)).unwrap();
+        for index in 1..10 {
+            let small = entry(LogIndex(index), term, b"value");
+            wal.save(None, &[small], true).unwrap();
+        }
+        let mut synced = fs.content(&path).unwrap();
+        synced.resize(1_024, 0);
+        let copy = [&vec![7; 2_000 + alignment][..], &synced].concat();
+        (wal.save(None, &[entry(LogIndex(10), term, &copy)], true)).unwrap();
+        drop(wal);
+        let whole = fs.content(&path).unwrap();
+        fs.put(&path, &[&synced, &whole[synced.len()..]].concat());
+        let opened = Wal::open(Path::new(DIR), &start(), options(&fs, 80_000));
+        assert_eq!(opened.unwrap().1.entries.len(), 9);
+    }
+}
