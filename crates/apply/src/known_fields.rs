@@ -36,7 +36,7 @@ pub(crate) fn known_fields(data: &[u8], depth: usize) -> Option<Vec<u8>> {
     )
 }
 
-/// Returns the original bytes of the string with this field number, in the entry of a request about users or roles.
+/// Returns the unchanged bytes of the string with this field number, in the entry of a request about users or roles.
 pub(crate) fn original_string(data: &[u8], number: u64) -> &[u8] {
     // The entry, its request, and the request's permission or options.
     const DEPTH: usize = 3;
