@@ -87,7 +87,7 @@ pub fn source(mut message: Message, view: &DatabaseView, takes_index: bool) -> S
 /// and membership that the database contains.
 ///
 /// # Errors
-/// The database cannot be read, has no term, or has not reached the index in the message.
+/// The database cannot be read, has no term or a later one than the message, or has not reached the index in the message.
 pub fn prepare(
     engine: &Engine,
     cluster_id: ClusterId,
@@ -114,6 +114,13 @@ pub fn prepare(
         return Err(format!(
             "the database holds no term for index {}",
             progress.index
+        ));
+    }
+    // etcd would install it, and then have a log of a later term than its own. The message of a donor has no term.
+    if msg.term > Term::ZERO && progress.term > msg.term {
+        return Err(format!(
+            "this member is deposed: its database has reached term {}",
+            progress.term
         ));
     }
     let cluster = facts.cluster(cluster_id.0);

@@ -337,7 +337,8 @@ impl Segment {
     }
 
     fn were_synced(&self, offset: u64, bytes: &[u8]) -> Result<bool, Error> {
-        crate::sync_mark::were_synced(&*self.file, offset, bytes).map_err(io("read", &*self.path))
+        crate::sync_mark::were_synced(&*self.file, offset, bytes, self.len)
+            .map_err(io("read", &*self.path))
     }
 
     /// Fails if a length field that seems to end the log was synced.

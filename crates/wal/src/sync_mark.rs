@@ -18,9 +18,14 @@ pub(crate) fn mark_at(offset: u64) -> u32 {
     (offset / FRAME_BYTES as u64) as u32
 }
 
-/// Whether these bytes, which were read at `offset`, were synced.
-pub(crate) fn were_synced(file: &dyn LogFile, offset: u64, bytes: &[u8]) -> io::Result<bool> {
-    if !has_mark(file, offset + bytes.len() as u64)? {
+/// Whether these bytes, which were read at `offset`, were synced. `end` is the length of the file as the reader knows it.
+pub(crate) fn were_synced(
+    file: &dyn LogFile,
+    offset: u64,
+    bytes: &[u8],
+    end: u64,
+) -> io::Result<bool> {
+    if !has_mark(file, offset + bytes.len() as u64, end)? {
         return Ok(false);
     }
     // A running member may have written there since.
@@ -30,8 +35,7 @@ pub(crate) fn were_synced(file: &dyn LogFile, offset: u64, bytes: &[u8]) -> io::
 }
 
 /// Searches each aligned position from `start` on, because damage can hide where the next frame begins.
-fn has_mark(file: &dyn LogFile, start: u64) -> io::Result<bool> {
-    let end = file.len()?;
+fn has_mark(file: &dyn LogFile, start: u64, end: u64) -> io::Result<bool> {
     for offset in (start..end).step_by(BLOCK_BYTES) {
         let with_overlap = (BLOCK_BYTES + FRAME_BYTES + HEAD_BYTES_MAX) as u64;
         let mut block = vec![0; with_overlap.min(end - offset) as usize];

@@ -403,6 +403,22 @@ fn a_member_reports_installing_until_the_snapshot_is_loaded() {
     assert_eq!(effects.progress.map(|progress| progress.index), Some(INDEX));
 }
 
+#[test]
+fn a_deposed_leader_sends_no_database_of_a_later_term() {
+    let (_fs, disk) = disk(1);
+    let directory = config().snap_dir();
+    drop(recover_on(&disk, &config(), None).expect("a member"));
+    let engine = database(&disk, &directory.join("other"), INDEX);
+    let is_sent = |term| {
+        let message = Message {
+            term,
+            ..Message::default()
+        };
+        ferrite_datadir::snapshot::prepare(&engine, Default::default(), &message).is_ok()
+    };
+    assert!(is_sent(TERM) && !is_sent(Term(1)));
+}
+
 /// The member is at revision 2, and each fetched database at revision 1.
 #[test]
 fn a_repair_without_entries_to_replay_refuses_a_database_that_lacks_revisions() {
