@@ -111,16 +111,9 @@ impl World {
         self.witness
             .step(message)
             .map_err(|fault| fault.to_string())?;
-        let (_, _, (write, responses)) = (
-            self.witness.take_messages(),
-            self.witness.take_applied(),
-            self.witness.take_write(),
-        );
-        match write {
-            Some(Write::Record(record)) => self.on_disk = *record,
-            Some(Write::Commit(term, index)) => self.on_disk.commit(term, index),
-            None => {}
-        }
+        self.witness.take_messages();
+        self.witness.take_applied();
+        let responses = self.write();
         let is_unwritten = |it: &Message| {
             it.msg_type() == MessageType::MsgAppResp
                 && !it.reject
@@ -132,6 +125,17 @@ impl World {
             "acknowledges an entry that is not on its disk",
         )?;
         Ok(responses)
+    }
+
+    /// Completes the witness's write. Returns the messages that have waited for it.
+    fn write(&mut self) -> Vec<Message> {
+        let (write, messages) = self.witness.take_write();
+        match write {
+            Some(Write::Record(record)) => self.on_disk = *record,
+            Some(Write::Commit(term, index)) => self.on_disk.commit(term, index),
+            None => {}
+        }
+        messages
     }
 
     /// The leader sends a heartbeat and its log after the index `after`. Returns what the witness acknowledges.
@@ -245,12 +249,11 @@ impl World {
             .filter(|_| has_gate)
             .for_each(|it| it.2.tick(log, TICKS));
         self.witness.tick(connected);
-        own.log.extend(
-            self.witness
-                .take_messages()
-                .iter()
-                .map(|_| (own.term, false)),
-        );
+        self.witness.take_messages();
+        let messages = self.write();
+        let proposals = (messages.iter()).filter(|it| it.msg_type() == MessageType::MsgProp);
+        let own = &mut self.machines[at];
+        own.log.extend(proposals.map(|_| (own.term, false)));
     }
 }
 
