@@ -36,8 +36,9 @@ const IN_FLIGHT_MAX: usize = 32 * RENEWALS_MAX;
 /// that waits go on extending their leases.
 const GROUPS_MAX: usize = 512;
 
-/// Most responses that wait for a client that does not read. Further renewals wait too. etcd buffers about as many.
-const RESPONSES_MAX: usize = 2_048;
+/// Most responses that wait for a client that does not read. Further renewals wait too. No budget counts these responses, so they take
+/// less memory than the stream itself.
+const RESPONSES_MAX: usize = 64;
 
 type KeepAliveResult = Result<LeaseKeepAliveResponse, Status>;
 

@@ -797,11 +797,15 @@ async fn renewals_extend_a_lease_while_their_responses_cannot_be_sent() {
     }
     let request = prost::Message::encode_to_vec(&pb::LeaseKeepAliveRequest { id: 1 });
     let renewal = wire::frame(wire::DATA, 0, 1, &wire::message(false, &request));
-    let renewer = tokio::sync::Mutex::new(renewer);
-    wait_until("the longer lease ends", async || {
-        assert!(renewer.lock().await.send(&renewal).await);
-        get(&client, "clock").await.is_none()
-    })
-    .await;
+    let renews = async {
+        let mut timer = tokio::time::interval(Duration::from_millis(500));
+        while renewer.send(&renewal).await {
+            timer.tick().await;
+        }
+    };
+    tokio::select! {
+        () = gone(&client, "clock") => {}
+        () = renews => panic!("the connection is closed"),
+    }
     assert!(get(&client, "renewed").await.is_some());
 }
