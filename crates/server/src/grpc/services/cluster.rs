@@ -65,37 +65,42 @@ fn refused(error: &Error) -> Status {
 
 impl ClusterService {
     /// Promotes a learner on this member if it is the leader, otherwise asks the leader.
+    ///
+    /// An attempt without an answer may take effect at any time, and may be the reason for a later refusal. After one, the call
+    /// therefore succeeds or times out.
     async fn promote(&self, id: u64) -> Result<Vec<Member>, Status> {
         let node = &self.member.node;
         let deadline = tokio::time::Instant::now() + node.config().request_timeout();
         let votes = || (node.published().cluster().voters()).any(|it| it.id == MemberId(id));
-        let (has_voted_before, mut is_repetition) = (votes(), false);
+        let (has_voted_before, mut may_take_effect) = (votes(), false);
         while tokio::time::Instant::now() < deadline {
-            let answer = match node.promote_member(MemberId(id)).await {
-                Err(Error::NotLeader) => ask_leader_to_promote(node, id).await,
-                other => Some(other.map_err(|error| refused(&error))),
-            };
-            match answer {
-                // An attempt without an answer may have taken effect, and is then the reason for this refusal.
-                Some(Err(refusal)) if is_repetition && !has_voted_before => {
-                    node.linearizable().await.map_err(|error| refused(&error))?;
-                    let members = Vec::from_iter(
-                        node.published()
-                            .cluster()
-                            .members
-                            .values()
-                            .map(Member::from),
-                    );
-                    return votes().then_some(members).ok_or(refusal);
+            let answer = match (
+                node.promote_member(MemberId(id)).await,
+                node.status().leader(),
+            ) {
+                (Err(Error::NotLeader), leader)
+                    if [MemberId::NONE, node.member_id()].contains(&leader) =>
+                {
+                    None
                 }
-                Some(answer) => return answer,
-                None => is_repetition = true,
+                (Err(Error::NotLeader), leader) => {
+                    let answer = ask_to_promote(node, leader, id).await;
+                    may_take_effect |= answer.is_none() && !has_voted_before;
+                    answer
+                }
+                (answer, _) => Some(answer.map_err(|error| refused(&error))),
+            };
+            if let Some(answer) = answer.filter(|it| it.is_ok() || !may_take_effect) {
+                return answer;
             }
-            // There is no leader, or it did not respond: try again after a tick.
             tokio::time::sleep(node.config().tick).await;
+            if may_take_effect && votes() {
+                let cluster = node.published().cluster();
+                return Ok(cluster.members.values().map(Member::from).collect());
+            }
         }
         Err(refused(&match node.status().leader() {
-            MemberId::NONE => Error::NoLeader,
+            MemberId::NONE if !may_take_effect => Error::NoLeader,
             _ => Error::Timeout,
         }))
     }
@@ -223,10 +228,12 @@ impl Cluster for ClusterService {
     }
 }
 
-/// Returns `None` if no leader is known or its response is unusable.
-async fn ask_leader_to_promote(node: &Node, id: u64) -> Option<Result<Vec<Member>, Status>> {
-    let leader = Some(node.status().leader())
-        .filter(|leader| ![MemberId::NONE, node.member_id()].contains(leader))?;
+/// Returns `None` if the leader sends no usable response.
+async fn ask_to_promote(
+    node: &Node,
+    leader: MemberId,
+    id: u64,
+) -> Option<Result<Vec<Member>, Status>> {
     let path = format!("/members/promote/{id}");
     let reply = node
         .forward(leader, Purpose::Other, &path, Bytes::new())

@@ -5,13 +5,14 @@ use std::time::{Duration, Instant};
 use ferrite_testkit::calls::{client_with_timeout, error_text};
 use ferrite_testkit::{
     Client, Cluster, ServerKind, WAIT_TIMEOUT, Workload, calls, eventually, pb, requests,
+    wait_until,
 };
 use tonic::Code;
 
 use crate::durability::failpoints;
 use crate::limits::fairness::patient;
 use crate::replication::lagging_stages::with_failpoints;
-use crate::{STABLE_ELECTION_MS, beside_others, put};
+use crate::{STABLE_ELECTION_MS, beside_others, http_get, put};
 
 /// How long the members must have been connected before another may join.
 const CONNECTED: Duration = Duration::from_secs(5);
@@ -356,6 +357,31 @@ async fn a_promotion_succeeds_although_its_leader_is_replaced_before_it_has_appl
     for is_killed in [false, true] {
         promotion_outlives_its_leader(is_killed).await;
     }
+}
+
+/// Clients take `no leader` for proof that a write was not executed.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_promotion_without_a_response_from_the_leader_times_out() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().members(3).relayed(Duration::ZERO);
+    let cluster = builder.start().await;
+    cluster.move_leader(0).await;
+    cluster.wait_healthy().await;
+    cluster.relays().lose_responses_to(b"/members/promote");
+    let mut follower = patient(&cluster, 1).cluster();
+    let promotion = follower.member_promote(pb::MemberPromoteRequest { id: 7 });
+    let leader_is_lost = async {
+        wait_until("the leader has got the request", async || {
+            let page = http_get(cluster.member(0).endpoint(), "/metrics").await;
+            page.contains("etcd_server_learner_promote_failures{")
+        })
+        .await;
+        cluster.member(0).kill9();
+        cluster.member(2).kill9();
+    };
+    let (answer, ()) = tokio::join!(promotion, leader_is_lost);
+    let error = answer.expect_err("no answer");
+    assert_eq!(error.message(), "etcdserver: request timed out");
 }
 
 /// etcd 3.6 lists a learner as a voter after an update that states no role. It would refuse to apply the promotion, and count a
