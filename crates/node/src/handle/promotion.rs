@@ -62,7 +62,7 @@ impl Node {
         };
         match promoted.await {
             // Clients repeat a promotion after this error.
-            Err(Error::Dropped) => Err(Error::LearnerNotReady),
+            Err(Error::Dropped | Error::Unhealthy) => Err(Error::LearnerNotReady),
             outcome => members_of(outcome),
         }
     }

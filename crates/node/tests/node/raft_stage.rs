@@ -543,11 +543,43 @@ fn a_new_leader_takes_a_change_when_its_earlier_log_is_committed() {
             stored.index = stage.leadership().last_index;
             settle(&mut stage, Input::Peer(stored));
         }
-        let jobs = stage
-            .step([Input::ProposeConfChange(removal_of(MemberId(3)))])
-            .persist;
+        // A change of the voters would wait for the first acknowledgement.
+        let learner = ConfChange {
+            change_type: ConfChangeType::ConfChangeAddLearnerNode as i32,
+            node_id: MemberId(4),
+            ..ConfChange::default()
+        };
+        let jobs = stage.step([Input::ProposeConfChange(learner)]).persist;
         let is_taken = jobs[0].entries[0].entry_type() == EntryType::EntryConfChange;
         assert_eq!(is_taken, is_committed);
+    }
+}
+
+#[test]
+fn a_new_leader_holds_a_change_of_the_voters_until_their_quorum_has_answered() {
+    for answers in [false, true] {
+        let mut stage = Led::new(3).stage;
+        settle(&mut stage, Input::EndTerm(Term(1)));
+        let vote = message(MessageType::MsgVoteResp, MemberId(2), Term(2));
+        settle(&mut stage, vote);
+        let last_index = stage.leadership().last_index;
+        let stored = |from| {
+            let mut message =
+                fixtures::message(MessageType::MsgAppResp, from, MemberId(1), Term(2));
+            message.index = last_index;
+            Input::Peer(message)
+        };
+        settle(&mut stage, stored(MemberId(2)));
+        let held = stage.step([Input::ProposeConfChange(removal_of(MemberId(2))), tick()]);
+        assert!(held.blocking_changes.is_empty());
+        assert_eq!(stage.leadership().last_index, last_index);
+        if answers {
+            settle(&mut stage, stored(MemberId(3)));
+        }
+        let alive = || message(MessageType::MsgHeartbeatResp, MemberId(2), Term(2));
+        let later = stage.step((0..10).flat_map(|_| [alive(), tick()]));
+        assert_eq!(later.blocking_changes.is_empty(), answers);
+        assert_eq!(stage.leadership().last_index > last_index, answers);
     }
 }
 

@@ -89,6 +89,8 @@ impl Machine {
                 ..Summary::default()
             },
         };
+        // Safety must not depend on this check, which would keep changes from the orders with a lagging voter.
+        machine.member.config.strict_reconfig_check = false;
         machine.start(setup)?;
         Ok(machine)
     }

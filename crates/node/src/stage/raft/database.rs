@@ -55,6 +55,11 @@ impl<R> RaftStage<R> {
         2 * self.databases.wait_ticks >= self.params.election_ticks
     }
 
+    /// The commit index of two election timeouts ago. A member that lacks it does not keep up.
+    pub(super) fn old_commit(&self) -> LogIndex {
+        (self.databases.commits.front().copied()).unwrap_or_default()
+    }
+
     /// For a leader: whether a voter stores and applies entries.
     pub(super) fn is_sound(&self, id: MemberId) -> bool {
         match self.report_of(id) {
@@ -62,9 +67,8 @@ impl<R> RaftStage<R> {
             Some(report) => {
                 report.write_ticks < self.params.election_ticks
                     && !self.databases.waiting.contains(&id)
-                    && self.raw.progress().any(|(of, it)| {
-                        of == id && Some(&it.matched) >= self.databases.commits.front()
-                    })
+                    && (self.raw.progress())
+                        .any(|(of, it)| of == id && it.matched >= self.old_commit())
             }
             None => false,
         }

@@ -124,25 +124,6 @@ impl<R> RaftStage<R> {
         (self.disks.reports.get(&id).map(|it| it.0)).filter(|_| self.is_heard(id))
     }
 
-    /// For a leader: whether the removal of this voter would make each write wait for a stalled disk.
-    pub(super) fn stands_in_for_stalled_disk(&self, id: MemberId) -> bool {
-        let limit = self.params.election_ticks;
-        let is_quick = |id| match id == self.params.id {
-            true => self.disks.own.writes.recent_ticks() < limit,
-            false => self.report_of(id).is_some_and(|it| it.write_ticks < limit),
-        };
-        // In an idle cluster, the report of a stall outlasts that stall.
-        let is_stalled =
-            |id| self.report_of(id).is_some() && !is_quick(id) && !self.has_earlier_commits(id);
-        let is_usable = |id| id == self.params.id || (self.is_heard(id) && !is_stalled(id));
-        let mut others = self.raw.config().voters.ids();
-        others.retain(|other| *other != id);
-        self.raw.config().voters.contains(id)
-            && is_quick(id)
-            && others.iter().any(|it| is_stalled(*it))
-            && others.iter().filter(|it| is_usable(**it)).count() <= others.len() / 2
-    }
-
     /// The write ticks of the slowest member in the quickest quorum. `of_unheard` gives those of a voter that can take part although
     /// this leader does not hear it.
     fn quorum_ticks(

@@ -65,6 +65,7 @@ impl<R> RaftStage<R> {
     pub(super) fn receive_forwarded(&mut self, message: Message, effects: &mut Effects<R>) {
         if self.is_transferring()
             || (self.is_applying_change() && message.entries.iter().any(is_change))
+            || changes(&message.entries).any(|(_, change)| self.awaits_voters(&change))
         {
             return self.hold_forwarded(message);
         }
@@ -130,19 +131,41 @@ impl<R> RaftStage<R> {
 
     /// Whether a change would stop the writes that this leader commits.
     fn would_block_writes(&self, change: &ConfChange) -> bool {
-        if change.change_type != ConfChangeType::ConfChangeRemoveNode as i32 {
-            return self.moves_needed_voter(change);
+        let is_own_removal = (change.change_type, change.node_id)
+            == (ConfChangeType::ConfChangeRemoveNode as i32, self.params.id);
+        (is_own_removal && self.is_indispensable())
+            || self.moves_needed_voter(change)
+            || self.needs_lagging_voter(change)
+    }
+
+    /// Whether the voters after a change would be a quorum only with one that does not keep up, for whatever reason.
+    fn needs_lagging_voter(&self, change: &ConfChange) -> bool {
+        if !self.params.strict_reconfig_check || !self.raw.is_leader() || self.is_transferring() {
+            return false;
         }
-        (change.node_id == self.params.id && self.is_indispensable())
-            || (self.params.strict_reconfig_check
-                && self.raw.is_leader()
-                && self.stands_in_for_stalled_disk(change.node_id))
+        let mut voters = self.raw.config().voters.ids();
+        let changes_voters = match ConfChangeType::try_from(change.change_type) {
+            Ok(ConfChangeType::ConfChangeAddNode) => voters.insert(change.node_id),
+            Ok(ConfChangeType::ConfChangeRemoveNode) => voters.remove(&change.node_id),
+            _ => false,
+        };
+        // A voter that is added has no progress, and is in neither group. So a cluster can grow from one voter.
+        let needed = self.old_commit().max(LogIndex(1));
+        let (current, lagging): (Vec<_>, Vec<_>) = (self.raw.progress())
+            .filter(|(id, _)| voters.contains(id))
+            .partition(|(_, it)| it.matched >= needed);
+        changes_voters && !lagging.is_empty() && current.len() <= voters.len() / 2
+    }
+
+    /// Whether a change waits for the first acknowledgements that this leader gets.
+    fn awaits_voters(&self, change: &ConfChange) -> bool {
+        self.is_new_leader() && self.needs_lagging_voter(change)
     }
 
     pub(super) fn propose_or_hold_change(&mut self, change: ConfChange, effects: &mut Effects<R>) {
         self.flush_proposals(effects);
         let checked_at = self.raw.basic_status().applied;
-        if self.knows_leader() && self.held_changes.is_empty() {
+        if self.knows_leader() && self.held_changes.is_empty() && !self.awaits_voters(&change) {
             self.propose_change(&change, checked_at, effects);
         } else {
             self.hold_change(change, checked_at, effects);
@@ -273,7 +296,8 @@ impl<R> RaftStage<R> {
         while self.held.front().is_some_and(|held| held.ticks > hold) {
             self.held.pop_front();
         }
-        if self.knows_leader() {
+        let waits = |(change, _): &(ConfChange, _)| self.awaits_voters(change);
+        if self.knows_leader() && !self.held_changes.first().is_some_and(waits) {
             self.release_changes(effects);
         }
     }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use ferrite_testkit::ServerKind::{Etcd, Ferrite};
 use ferrite_testkit::{
-    Builder, Cluster, WAIT_TIMEOUT, calls, eventually, put_until_accepted, requests, run_ferrite,
-    wait_until,
+    Builder, Cluster, WAIT_TIMEOUT, calls, eventually, pb, put_until_accepted, requests,
+    run_ferrite, wait_until,
 };
 use tokio_stream::StreamExt as _;
 
@@ -291,6 +291,7 @@ async fn a_member_that_falls_behind_a_change_of_the_membership_answers_its_calle
 
 #[tokio::test(flavor = "multi_thread")]
 async fn beside_a_hanging_disk_only_its_own_member_can_be_removed() {
+    const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
     let _turn = beside_others().await;
     let cluster = three_members(Cluster::builder().members(3)).await;
     let id = async |member| {
@@ -308,19 +309,31 @@ async fn beside_a_hanging_disk_only_its_own_member_can_be_removed() {
     calls::remove_member(&leader, learner.id).await;
     cluster.wait_healthy().await;
 
-    let hanging = cluster.member(2);
-    hanging.set_sync_time(Duration::MAX);
+    cluster.member(2).set_sync_time(Duration::MAX);
     put(&leader, "before", "value").await;
-    (hanging.await_log("the disk of the write-ahead log does not answer")).await;
-    // The first read sends a heartbeat. The second follows it, and the third follows the response with the report.
-    for member in [0, 2, 2] {
-        get(&cluster.client(member), "before").await;
-    }
+    // The leader takes a member for lagging after two election timeouts.
+    let busy = "ferrite_stage_busy_seconds{stage=\"wal\"}";
+    wait_until(busy, async || sample(&cluster, 2, busy).await > 6.0).await;
     for sound in &ids[..2] {
         let refusal = calls::try_remove_member(&leader, *sound).await;
-        let refusal = refusal.expect_err("a removal of a sound member");
-        assert_eq!(refusal.message(), "etcdserver: unhealthy cluster");
+        assert_eq!(refusal.expect_err("a removal").message(), UNHEALTHY);
     }
-    calls::remove_member(&leader, ids[2]).await;
-    put(&leader, "after", "value").await;
+    let voter = pb::MemberAddRequest {
+        is_learner: false,
+        ..requests::add_learner(new_url())
+    };
+    let refusal = leader.cluster().member_add(voter).await;
+    assert_eq!(refusal.expect_err("an addition").message(), UNHEALTHY);
+
+    // A new leader has no acknowledgements at first.
+    let (successor, target_id) = (cluster.client(1), ids[1]);
+    let moved = leader
+        .maintenance()
+        .move_leader(pb::MoveLeaderRequest { target_id })
+        .await;
+    moved.expect("a transfer");
+    let refusal = calls::try_remove_member(&successor, ids[0]).await;
+    assert_eq!(refusal.expect_err("a removal").message(), UNHEALTHY);
+    calls::remove_member(&successor, ids[2]).await;
+    put(&successor, "after", "value").await;
 }
