@@ -127,7 +127,7 @@ impl Node {
                 answered => return answered,
             }
         }
-        // The caller is not polled while too many of its responses wait for its client. The task goes on, and ends when the caller is dropped.
+        // The caller is not polled while its client does not read. The task goes on, and ends when the caller is dropped.
         let (node, mut own) = (self.clone(), std::mem::take(renewals));
         let mut task = JoinSet::new();
         task.spawn(async move { (node.renew_at_leader(&mut own).await, own) });

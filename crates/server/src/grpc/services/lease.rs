@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::Poll;
 
 use ferrite_apply::Response as Applied;
 use ferrite_http2::next_turn;
@@ -18,12 +18,12 @@ use ferrite_proto::etcdserverpb::{
 };
 use futures_util::FutureExt as _;
 use futures_util::stream::{self, Stream, StreamExt};
-use tokio::sync::{Semaphore, mpsc};
-use tokio::task::JoinSet;
+use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::access::LeaseChecker;
 use super::leader::LeaderLost;
+use super::response_stream::{ResponseSender, ResponseStream};
 use super::{CallBudget, LocalMember, is_failure, requires_leader, traced, unexpected_response};
 use crate::grpc::credentials::Caller;
 use crate::grpc::status;
@@ -35,28 +35,6 @@ const IN_FLIGHT_MAX: usize = 32 * RENEWALS_MAX;
 /// Most groups that are being renewed. Those that only wait for their turn to be answered do not count, so that the renewals behind one
 /// that waits go on extending their leases.
 const GROUPS_MAX: usize = 512;
-
-/// Most responses that wait for a client that does not read. Further renewals wait too. No budget counts these responses, so they take
-/// less memory than the stream itself.
-const RESPONSES_MAX: usize = 64;
-
-type KeepAliveResult = Result<LeaseKeepAliveResponse, Status>;
-
-/// The responses to the renewals of one call. A task of its own executes the renewals, because a response stream is polled only
-/// while the connection has room, and a lease must not end behind the events of a watcher.
-pub struct KeepAliveStream {
-    responses: mpsc::Receiver<KeepAliveResult>,
-    /// Dropping it ends the task.
-    _task: JoinSet<()>,
-}
-
-impl Stream for KeepAliveStream {
-    type Item = KeepAliveResult;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.responses.poll_recv(cx)
-    }
-}
 
 /// Renewals of one stream that have arrived together.
 struct Group {
@@ -216,7 +194,7 @@ impl LeaseService {
     async fn serve_keep_alives(
         &self,
         requests: Streaming<LeaseKeepAliveRequest>,
-        responses: &mpsc::Sender<KeepAliveResult>,
+        mut responses: ResponseSender<LeaseKeepAliveResponse>,
         caller: &Caller,
         span: Option<&SpanContext>,
     ) -> Result<(), Status> {
@@ -244,8 +222,9 @@ impl LeaseService {
                 let (header, Some(ttl)) = (Some(header), ttl) else {
                     break;
                 };
-                let response = LeaseKeepAliveResponse { header, id, ttl };
-                let _ended = responses.send(Ok(response)).await;
+                responses
+                    .send(LeaseKeepAliveResponse { header, id, ttl })
+                    .await;
             }
             if let Some(end) = end {
                 return end;
@@ -285,7 +264,7 @@ impl Lease for LeaseService {
         within(traced::lease_revoke(&request), pin!(self.revoke(request))).await
     }
 
-    type LeaseKeepAliveStream = KeepAliveStream;
+    type LeaseKeepAliveStream = ResponseStream<LeaseKeepAliveResponse>;
 
     /// Sends one response per request, in order. The stream ends with an error or when the client ends it.
     async fn lease_keep_alive(
@@ -303,20 +282,12 @@ impl Lease for LeaseService {
         let requests = request.into_inner();
         let service = self.clone();
         let mut leader_lost = self.leader_lost.subscribe();
-        let ((sender, responses), mut task) = (mpsc::channel(RESPONSES_MAX), JoinSet::new());
-        task.spawn(async move {
-            let ended = tokio::select! {
-                ended = service.serve_keep_alives(requests, &sender, &caller, span.as_ref()) => ended,
+        Ok(Response::new(ResponseStream::new(|responses| async move {
+            tokio::select! {
+                ended = service.serve_keep_alives(requests, responses, &caller, span.as_ref()) => ended,
                 () = leader_lost.wait(), if needs_leader => Err(status::no_leader()),
-            };
-            if let Err(status) = ended {
-                let _ended = sender.send(Err(status)).await;
             }
-        });
-        Ok(Response::new(KeepAliveStream {
-            responses,
-            _task: task,
-        }))
+        })))
     }
 
     async fn lease_time_to_live(

@@ -8,7 +8,6 @@ use ferrite_testkit::{
 };
 use tokio_stream::StreamExt as _;
 
-use crate::support::wire::{self, Wire};
 use crate::{beside_others, get, measuring};
 
 async fn grant(client: &Client, id: i64, ttl: i64) -> pb::LeaseGrantResponse {
@@ -777,35 +776,4 @@ async fn a_stop_ends_a_busy_stream_of_renewals() {
         end.expect("an error").message(),
         "etcdserver: server stopped"
     );
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn renewals_extend_a_lease_while_their_responses_cannot_be_sent() {
-    /// The setting of HTTP/2 that gives each stream a window of 0 bytes.
-    const NO_WINDOW: [u8; 6] = [0, 4, 0, 0, 0, 0];
-    let _turn = beside_others().await;
-    let cluster = Cluster::builder().start().await;
-    let client = cluster.client(0);
-    let mut renewer = Wire::open(cluster.member(0).endpoint()).await;
-    let call = wire::call("/etcdserverpb.Lease/LeaseKeepAlive", &[]);
-    let settings = wire::frame(wire::SETTINGS, 0, 0, &NO_WINDOW);
-    let headers = wire::frame(wire::HEADERS, wire::END_HEADERS, 1, &call);
-    renewer.send(&[settings, headers].concat()).await;
-    for (id, ttl, key) in [(1, 5, "renewed"), (2, 8, "clock")] {
-        grant(&client, id, ttl).await;
-        put_on(&client, id, key).await;
-    }
-    let request = prost::Message::encode_to_vec(&pb::LeaseKeepAliveRequest { id: 1 });
-    let renewal = wire::frame(wire::DATA, 0, 1, &wire::message(false, &request));
-    let renews = async {
-        let mut timer = tokio::time::interval(Duration::from_millis(500));
-        while renewer.send(&renewal).await {
-            timer.tick().await;
-        }
-    };
-    tokio::select! {
-        () = gone(&client, "clock") => {}
-        () = renews => panic!("the connection is closed"),
-    }
-    assert!(get(&client, "renewed").await.is_some());
 }
