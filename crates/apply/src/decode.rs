@@ -20,8 +20,9 @@ const PLAIN_LEVELS_MAX: usize = 49;
 /// messages, and each level has two.
 const LEVELS_MAX: usize = 5_000;
 
-/// The stack for a request with that many levels, even in an unoptimised build. Only the used pages take memory.
-const STACK_BYTES: usize = LEVELS_MAX * (16 << 10);
+/// The stack for any request, and for each level of a transaction, even in an unoptimised build. Only the used pages take memory.
+const STACK_BYTES: usize = 2 << 20;
+const LEVEL_STACK_BYTES: usize = 16 << 10;
 
 /// The fields of an [`InternalRaftRequest`] with a transaction.
 #[derive(Message)]
@@ -65,7 +66,11 @@ pub(crate) fn read_unusual_request<T>(
     data: &Bytes,
     read: impl FnOnce(InternalRaftRequest) -> T,
 ) -> Option<T> {
-    stacker::grow(STACK_BYTES, || unusual_request(data).map(read))
+    // Each level has two tags and two lengths.
+    let levels = (data.len() / 4).min(LEVELS_MAX);
+    stacker::grow(STACK_BYTES + levels * LEVEL_STACK_BYTES, || {
+        unusual_request(data).map(read)
+    })
 }
 
 fn unusual_request(data: &Bytes) -> Option<InternalRaftRequest> {
