@@ -3,8 +3,12 @@
 //! In each turn of the thread, one call of a connection may produce one piece of a large response. So a connection with a hundred
 //! such calls delays the others no more than a connection with one.
 
+use std::future::poll_fn;
 use std::sync::OnceLock;
+use std::task::Poll;
 
+use futures_util::future::{BoxFuture, FutureExt as _};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 /// The queue of one connection's calls that wait to produce a piece.
@@ -24,6 +28,23 @@ impl BulkTurns {
         // Both fail only while the runtime stops.
         let _ = queue.send(grant);
         let _ = granted.await;
+    }
+}
+
+/// Keeps a call's place in the queue while its wait is interrupted, as that of a watch stream is by each request.
+#[derive(Default)]
+pub struct Place<'a>(Mutex<Option<BoxFuture<'a, ()>>>);
+
+impl<'a> Place<'a> {
+    /// Continues the interrupted wait, or begins `turn`.
+    pub async fn wait(&self, turn: impl Future<Output = ()> + Send + 'a) {
+        self.0.lock().get_or_insert_with(|| turn.boxed());
+        poll_fn(|cx| match &mut *self.0.lock() {
+            Some(turn) => turn.poll_unpin(cx),
+            None => Poll::Ready(()),
+        })
+        .await;
+        *self.0.lock() = None;
     }
 }
 
@@ -68,5 +89,16 @@ mod tests {
             pieces.iter().all(|count| (9..=21).contains(count)),
             "{pieces:?}"
         );
+    }
+
+    #[tokio::test]
+    async fn an_interrupted_wait_keeps_its_place() {
+        let turns = BulkTurns::default();
+        let place = Place::default();
+        assert_eq!(place.wait(turns.next()).now_or_never(), None);
+        // This call is behind the interrupted one.
+        turns.next().await;
+        assert_eq!(place.wait(turns.next()).now_or_never(), Some(()));
+        assert_eq!(place.wait(turns.next()).now_or_never(), None);
     }
 }

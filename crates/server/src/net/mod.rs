@@ -1,7 +1,7 @@
 //! Client connections: listeners, TLS, limits and keepalive.
 
 pub mod authority_rewrite;
-mod bulk_turns;
+pub mod bulk_turns;
 pub mod client_listener;
 pub mod connection;
 pub mod connection_limit;

@@ -265,6 +265,7 @@ impl Watcher {
                         budget,
                         store: None,
                         on_history,
+                        place: Default::default(),
                     })
                     .await
             }

@@ -133,6 +133,7 @@ impl WatchService {
             budget: &call.budget,
             store: Some(store),
             on_history: || count_history_read(record, self.member.node.watch_hub(), id),
+            place: Default::default(),
         };
         let mut long_keys = LongKeys::default();
         let mut progress = every(with_jitter(

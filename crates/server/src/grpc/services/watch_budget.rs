@@ -9,6 +9,7 @@ use ferrite_node::state::watch_hub::{Origin, StreamBudget};
 use ferrite_watch::{Allowance, Batch, Delivery};
 
 use super::CallBudget;
+use crate::net::bulk_turns::Place;
 use crate::net::memory::{Exhausted, LARGE_BYTES, Need, Reservation};
 
 /// A watcher counts as a request if its keys are longer than this many bytes.
@@ -21,6 +22,8 @@ pub struct WatchBudget<'a, F> {
     pub store: Option<&'a Store>,
     /// Is called before each read of history.
     pub on_history: F,
+    /// The stream's place among the calls that wait for the thread.
+    pub place: Place<'a>,
 }
 
 fn need_of(origin: Origin) -> Need {
@@ -54,7 +57,7 @@ impl<F: Fn() + Sync> StreamBudget for WatchBudget<'_, F> {
 
     async fn wait_for_room(&self, origin: Origin) {
         if origin == Origin::History {
-            self.budget.wait_for_thread().await;
+            self.place.wait(self.budget.wait_for_thread()).await;
             (self.on_history)();
         }
         if let Some(memory) = self.budget.memory() {
