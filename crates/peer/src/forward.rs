@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, HOST};
-use http::{Method, Request};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use http::{HeaderValue, Method, Request};
 use tokio::sync::oneshot;
 
 use crate::body::full_body;
@@ -22,6 +22,8 @@ pub struct Forward {
     pub purpose: Purpose,
     /// The HTTP path.
     pub path: String,
+    /// The token of the client, if the leader needs one.
+    pub token: Option<HeaderValue>,
     /// The body.
     pub body: Bytes,
     /// Time limit, from the moment at which the request has its turn in the pool.
@@ -60,12 +62,13 @@ async fn exchange(peer: &Peer, request: Forward) -> Result<HttpReply, FetchError
         Taken::Idle(conn, url) => (*conn, url),
         Taken::MayOpen(_permit) => open(peer).await?,
     };
-    let post = Request::builder()
+    let mut post = Request::builder()
         .method(Method::POST)
         .uri(request.path)
         .header(HOST, url.authority())
         .header(CONTENT_TYPE, "application/protobuf")
         .body(full_body(request.body))?;
+    (post.headers_mut()).extend(request.token.map(|token| (AUTHORIZATION, token)));
     let reply = conn.fetch(post, request.reply_bytes_max).await?;
     peer.pools.put_back(request.purpose, conn, url);
     Ok(reply)

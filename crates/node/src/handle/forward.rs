@@ -4,8 +4,9 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ferrite_peer::{Forward, HttpReply, Purpose};
+use ferrite_peer::{FetchError, Forward, HttpReply, Purpose};
 use ferrite_proto::MemberId;
+use http::HeaderValue;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::Node;
@@ -20,24 +21,41 @@ const LOGGED_CHARS_MAX: usize = 200;
 
 impl Node {
     /// Sends a request to the leader once, and returns its response, whatever the status. Logs why there is none.
-    pub async fn forward(
+    pub(super) async fn forward(
         &self,
         leader: MemberId,
         purpose: Purpose,
         path: &str,
         body: Bytes,
     ) -> Option<HttpReply> {
+        (self
+            .forward_with_token(leader, purpose, path, body, None)
+            .await)
+            .ok()
+    }
+
+    /// Like `forward`, for a request whose user a leader of etcd checks.
+    ///
+    /// # Errors
+    /// Why there is no response.
+    pub async fn forward_with_token(
+        &self,
+        leader: MemberId,
+        purpose: Purpose,
+        path: &str,
+        body: Bytes,
+        token: Option<HeaderValue>,
+    ) -> Result<HttpReply, FetchError> {
         let request = Forward {
             purpose,
+            token,
             path: path.to_owned(),
             body,
             timeout: self.0.config.request_timeout(),
             reply_bytes_max: REPLY_BYTES_MAX,
         };
         let reply = self.0.transport.forward(leader, request).await;
-        reply
-            .map_err(|error| self.log_forward_failure(leader, path, error))
-            .ok()
+        reply.inspect_err(|error| self.log_forward_failure(leader, path, error))
     }
 
     /// Logs a response of the leader that does not answer the request.

@@ -97,6 +97,11 @@ impl Caller {
         }
     }
 
+    /// Returns the token as the client has sent it.
+    pub fn sent_token(&self) -> Option<&HeaderValue> {
+        self.token.as_ref()
+    }
+
     /// Returns the token without the `Bearer ` prefix that some clients add.
     fn token(&self) -> Option<&str> {
         let bytes = self.token.as_ref()?.as_bytes();

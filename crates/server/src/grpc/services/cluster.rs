@@ -1,12 +1,13 @@
 //! `etcdserverpb.Cluster`. Response headers have revision 0, as in etcd.
 
+use std::io::ErrorKind;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use ferrite_membership::{Member as ClusterMember, Version, member_id};
 use ferrite_net::url::check_peer_url;
 use ferrite_node::{Error, Node};
-use ferrite_peer::Purpose;
+use ferrite_peer::{FetchError, HttpReply, Purpose};
 use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::cluster_server::Cluster;
 use ferrite_proto::etcdserverpb::{
@@ -68,36 +69,30 @@ impl ClusterService {
     ///
     /// An attempt without an answer may take effect at any time, and may be the reason for a later refusal. After one, the call
     /// therefore succeeds or times out.
-    async fn promote(&self, id: u64) -> Result<Vec<Member>, Status> {
+    async fn promote(&self, id: u64, caller: &Caller) -> Result<Vec<Member>, Status> {
         let node = &self.member.node;
         let deadline = tokio::time::Instant::now() + node.config().request_timeout();
         let votes = || (node.published().cluster().voters()).any(|it| it.id == MemberId(id));
+        let takes_effect = async || {
+            while !votes() {
+                tokio::time::sleep(node.config().tick).await;
+            }
+            let cluster = node.published().cluster();
+            Ok(cluster.members.values().map(Member::from).collect())
+        };
         let (has_voted_before, mut may_take_effect) = (votes(), false);
         while tokio::time::Instant::now() < deadline {
-            let answer = match (
-                node.promote_member(MemberId(id)).await,
-                node.status().leader(),
-            ) {
-                (Err(Error::NotLeader), leader)
-                    if [MemberId::NONE, node.member_id()].contains(&leader) =>
-                {
-                    None
-                }
-                (Err(Error::NotLeader), leader) => {
-                    let answer = ask_to_promote(node, leader, id).await;
-                    may_take_effect |= answer.is_none() && !has_voted_before;
-                    answer
-                }
-                (answer, _) => Some(answer.map_err(|error| refused(&error))),
+            let attempt = tokio::select! {
+                biased;
+                members = takes_effect(), if may_take_effect => return members,
+                attempt = try_to_promote(node, id, caller) => attempt,
             };
-            if let Some(answer) = answer.filter(|it| it.is_ok() || !may_take_effect) {
-                return answer;
+            match attempt {
+                Attempt::Answered(answer) if answer.is_ok() || !may_take_effect => return answer,
+                Attempt::Unanswered => may_take_effect = !has_voted_before,
+                Attempt::Answered(_) | Attempt::Unsent => {}
             }
             tokio::time::sleep(node.config().tick).await;
-            if may_take_effect && votes() {
-                let cluster = node.published().cluster();
-                return Ok(cluster.members.values().map(Member::from).collect());
-            }
         }
         Err(refused(&match node.status().leader() {
             MemberId::NONE if !may_take_effect => Error::NoLeader,
@@ -219,8 +214,9 @@ impl Cluster for ClusterService {
     ) -> Result<Response<MemberPromoteResponse>, Status> {
         CallRecord::of(&request).audit(|entry| entry.id("member", request.get_ref().id));
         self.member.admit(request.metadata(), false)?;
-        self.member.require_admin(&Caller::of(&request)).await?;
-        let members = self.promote(request.get_ref().id).await?;
+        let caller = Caller::of(&request);
+        self.member.require_admin(&caller).await?;
+        let members = self.promote(request.get_ref().id, &caller).await?;
         Ok(Response::new(MemberPromoteResponse {
             header: Some(self.member.header(0)),
             members,
@@ -228,16 +224,38 @@ impl Cluster for ClusterService {
     }
 }
 
-/// Returns `None` if the leader sends no usable response.
-async fn ask_to_promote(
-    node: &Node,
-    leader: MemberId,
-    id: u64,
-) -> Option<Result<Vec<Member>, Status>> {
-    let path = format!("/members/promote/{id}");
-    let reply = node
-        .forward(leader, Purpose::Other, &path, Bytes::new())
-        .await?;
+/// How one attempt to promote a learner has ended.
+enum Attempt {
+    Answered(Result<Vec<Member>, Status>),
+    /// The leader may have got the request, and has sent no usable response.
+    Unanswered,
+    Unsent,
+}
+
+async fn try_to_promote(node: &Node, id: u64, caller: &Caller) -> Attempt {
+    match node.promote_member(MemberId(id)).await {
+        Err(Error::NotLeader) => {}
+        answer => return Attempt::Answered(answer.map_err(|error| refused(&error))),
+    }
+    let leader = node.status().leader();
+    if [MemberId::NONE, node.member_id()].contains(&leader) {
+        return Attempt::Unsent;
+    }
+    let (path, token) = (
+        format!("/members/promote/{id}"),
+        caller.sent_token().cloned(),
+    );
+    let reply = node.forward_with_token(leader, Purpose::Other, &path, Bytes::new(), token);
+    match reply.await {
+        Ok(reply) => answer_in(&reply).map_or(Attempt::Unanswered, Attempt::Answered),
+        Err(FetchError::Dial(error)) if error.kind() == ErrorKind::ConnectionRefused => {
+            Attempt::Unsent
+        }
+        Err(_) => Attempt::Unanswered,
+    }
+}
+
+fn answer_in(reply: &HttpReply) -> Option<Result<Vec<Member>, Status>> {
     let text = String::from_utf8_lossy(&reply.body);
     let error = match reply.status.as_u16() {
         200 => {

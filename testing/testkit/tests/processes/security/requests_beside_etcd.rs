@@ -289,3 +289,17 @@ async fn names_that_are_not_utf_8_have_the_same_rights_on_etcd_and_ferrite() {
         assert!(token(&root, &users[0], "pw").await.is_err());
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_leader_of_etcd_gets_the_token_of_a_forwarded_promotion() {
+    let _turn = beside_others().await;
+    let cluster = etcd_and_ferrite().await;
+    cluster.move_leader(0).await;
+    switch_on(&cluster.client(0)).await;
+    let root = login(&cluster, 1, "root", "rootpw").await;
+    let request = pb::MemberPromoteRequest { id: 404 };
+    let refusal = root.cluster().member_promote(request).await;
+    let refusal = refusal.expect_err("an unknown member");
+    assert_eq!(refusal.message(), "etcdserver: member not found");
+}
