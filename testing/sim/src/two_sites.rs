@@ -133,6 +133,8 @@ impl Sites {
             } else {
                 self.rng.below(3) as u64
             };
+            // With this check, the removal of the leader would seldom reach the log beside a lost member.
+            member.config.strict_reconfig_check = false;
             self.members.push(member);
         }
         let kinds = self.rng.subset(DISTURBANCES);

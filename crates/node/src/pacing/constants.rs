@@ -69,6 +69,9 @@ pub const REPLAY_TIME_MAX: Duration = Duration::from_millis(250);
 /// Election timeouts for which the apply stage may wait for the database. A commit has two
 /// syncs, and on a disk that does not count as stalled each may take one timeout.
 pub const DATABASE_STALL_TIMEOUTS: usize = 2;
+/// Election timeouts for which a change of the voters waits for their quorum. A voter of a new leader needs two syncs for its answer, and
+/// the refusal must come before etcdctl gives up after 5 seconds.
+pub const NEW_QUORUM_TIMEOUTS: usize = 4;
 
 /// An operator's rate lets this much of itself pass at once, so that a client below the rate never waits.
 pub const RATE_BURST: Duration = Duration::from_secs(1);

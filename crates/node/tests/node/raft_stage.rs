@@ -577,7 +577,7 @@ fn a_new_leader_holds_a_change_of_the_voters_until_their_quorum_has_answered() {
             settle(&mut stage, stored(MemberId(3)));
         }
         let alive = || message(MessageType::MsgHeartbeatResp, MemberId(2), Term(2));
-        let later = stage.step((0..10).flat_map(|_| [alive(), tick()]));
+        let later = stage.step((0..40).flat_map(|_| [alive(), tick()]));
         assert_eq!(later.blocking_changes.is_empty(), answers);
         assert_eq!(stage.leadership().last_index > last_index, answers);
     }

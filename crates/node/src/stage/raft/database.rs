@@ -55,9 +55,12 @@ impl<R> RaftStage<R> {
         2 * self.databases.wait_ticks >= self.params.election_ticks
     }
 
-    /// The commit index of two election timeouts ago. A member that lacks it does not keep up.
-    pub(super) fn old_commit(&self) -> LogIndex {
-        (self.databases.commits.front().copied()).unwrap_or_default()
+    /// For a leader: whether the next entry waits for the database of a voter.
+    pub(super) fn has_waiting_database(&self, id: MemberId) -> bool {
+        match id == self.params.id {
+            true => self.waits_for_database(),
+            false => self.databases.waiting.contains(&id),
+        }
     }
 
     /// For a leader: whether a voter stores and applies entries.
@@ -67,8 +70,9 @@ impl<R> RaftStage<R> {
             Some(report) => {
                 report.write_ticks < self.params.election_ticks
                     && !self.databases.waiting.contains(&id)
-                    && (self.raw.progress())
-                        .any(|(of, it)| of == id && it.matched >= self.old_commit())
+                    && self.raw.progress().any(|(of, it)| {
+                        of == id && Some(&it.matched) >= self.databases.commits.front()
+                    })
             }
             None => false,
         }

@@ -12,6 +12,7 @@ mod disks;
 mod early_votes;
 mod leadership;
 mod lost_commit;
+mod new_quorum;
 mod priority;
 mod proposals;
 mod reads;
@@ -310,6 +311,7 @@ pub struct RaftStage<R> {
     held_changes: Vec<(ConfChange, LogIndex)>,
     /// The membership changes that were passed to raft, and whose callers wait.
     proposed_changes: Vec<ProposedChange>,
+    waiting_change: Option<new_quorum::WaitingChange>,
     held_forwarded: Vec<Message>,
     /// The cost of `held_forwarded`, in bytes.
     held_forwarded_cost: u64,
@@ -366,6 +368,7 @@ impl<R> RaftStage<R> {
             held: VecDeque::new(),
             held_changes: Vec::new(),
             proposed_changes: Vec::new(),
+            waiting_change: None,
             held_forwarded: Vec::new(),
             held_forwarded_cost: 0,
             proposals: Vec::new(),
@@ -414,6 +417,7 @@ impl<R> RaftStage<R> {
         let mut effects = Effects::default();
         for input in inputs {
             self.handle_input(input, &mut effects);
+            self.release_waiting_change(&mut effects);
             self.release_forwarded(&mut effects);
         }
         self.settle(&mut effects);

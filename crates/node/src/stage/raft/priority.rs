@@ -215,11 +215,6 @@ impl<R> RaftStage<R> {
         (self.raw.progress()).any(|(of, it)| of == id && it.matched >= committed)
     }
 
-    /// For a leader: whether it has led for less than an election timeout.
-    pub(super) fn is_new_leader(&self) -> bool {
-        self.priorities.led_ticks < self.params.election_ticks
-    }
-
     /// For a leader: whether a voter answers its heartbeats.
     pub(super) fn is_heard(&self, id: MemberId) -> bool {
         (self.priorities.followers.get(&id)).is_some_and(|it| it.heard_ticks > 0)

@@ -1,12 +1,13 @@
 //! Passes proposals to the core, holds them back while there is no leader, and finds those that were lost with one.
 
 use ferrite_injected_bugs::injected_bug;
-use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Message};
+use ferrite_proto::raftpb::{ConfChange, Message};
 use ferrite_proto::{LogIndex, Term};
 use prost::Message as _;
 
 use super::addresses::changes;
 use super::changes::is_change;
+use super::new_quorum::Origin;
 use super::{Effects, Input, Proposal, RaftStage};
 use crate::admission::queue::cost;
 
@@ -44,6 +45,7 @@ impl<R> RaftStage<R> {
     ) -> Effects<R> {
         (self.held_changes).retain(|(change, _)| is_waiting(change.id));
         self.proposed_changes.retain(|it| is_waiting(it.id));
+        (self.waiting_change).take_if(|it| !it.is_wanted(&is_waiting));
         let mut has_ticked = false;
         let inputs = inputs
             .into_iter()
@@ -65,20 +67,28 @@ impl<R> RaftStage<R> {
     pub(super) fn receive_forwarded(&mut self, message: Message, effects: &mut Effects<R>) {
         if self.is_transferring()
             || (self.is_applying_change() && message.entries.iter().any(is_change))
-            || changes(&message.entries).any(|(_, change)| self.awaits_voters(&change))
         {
             return self.hold_forwarded(message);
         }
-        if !changes(&message.entries).any(|(_, change)| self.would_block_writes(&change)) {
-            self.receive(message, effects);
+        // A membership change travels alone.
+        let change = changes(&message.entries).next();
+        match change {
+            Some((_, change)) => {
+                self.take_change(&change, Origin::Follower(Box::new(message)), effects)
+            }
+            None => self.receive(message, effects),
         }
+    }
+
+    /// For a leader: whether its log has a change that raft has not applied.
+    pub(super) fn has_unapplied_change(&self) -> bool {
+        let known = self.raw.basic_status().applied.max(self.raw.config_index());
+        known < self.raw.pending_conf_index().min(self.changes.last)
     }
 
     /// Before the commit of a change is announced, each follower has checked the next change without it.
     fn is_applying_change(&self) -> bool {
-        let (pending, status) = (self.raw.pending_conf_index(), self.raw.basic_status());
-        status.applied.max(self.raw.config_index()) < pending.min(self.changes.last)
-            && pending <= self.raw.announced_commit()
+        self.has_unapplied_change() && self.raw.pending_conf_index() <= self.raw.announced_commit()
     }
 
     /// Holds as much as the log's share of memory. If the transfer fails, the clients of further proposals time out.
@@ -129,58 +139,22 @@ impl<R> RaftStage<R> {
         }
     }
 
-    /// Whether a change would stop the writes that this leader commits.
-    fn would_block_writes(&self, change: &ConfChange) -> bool {
-        let is_own_removal = (change.change_type, change.node_id)
-            == (ConfChangeType::ConfChangeRemoveNode as i32, self.params.id);
-        (is_own_removal && self.is_indispensable())
-            || self.moves_needed_voter(change)
-            || self.needs_lagging_voter(change)
-    }
-
-    /// Whether the voters after a change would be a quorum only with one that does not keep up, for whatever reason.
-    fn needs_lagging_voter(&self, change: &ConfChange) -> bool {
-        if !self.params.strict_reconfig_check || !self.raw.is_leader() || self.is_transferring() {
-            return false;
-        }
-        let mut voters = self.raw.config().voters.ids();
-        let changes_voters = match ConfChangeType::try_from(change.change_type) {
-            Ok(ConfChangeType::ConfChangeAddNode) => voters.insert(change.node_id),
-            Ok(ConfChangeType::ConfChangeRemoveNode) => voters.remove(&change.node_id),
-            _ => false,
-        };
-        // A voter that is added has no progress, and is in neither group. So a cluster can grow from one voter.
-        let needed = self.old_commit().max(LogIndex(1));
-        let (current, lagging): (Vec<_>, Vec<_>) = (self.raw.progress())
-            .filter(|(id, _)| voters.contains(id))
-            .partition(|(_, it)| it.matched >= needed);
-        changes_voters && !lagging.is_empty() && current.len() <= voters.len() / 2
-    }
-
-    /// Whether a change waits for the first acknowledgements that this leader gets.
-    fn awaits_voters(&self, change: &ConfChange) -> bool {
-        self.is_new_leader() && self.needs_lagging_voter(change)
-    }
-
     pub(super) fn propose_or_hold_change(&mut self, change: ConfChange, effects: &mut Effects<R>) {
         self.flush_proposals(effects);
         let checked_at = self.raw.basic_status().applied;
-        if self.knows_leader() && self.held_changes.is_empty() && !self.awaits_voters(&change) {
-            self.propose_change(&change, checked_at, effects);
+        if self.knows_leader() && self.held_changes.is_empty() {
+            self.take_change(&change, Origin::Caller(checked_at), effects);
         } else {
             self.hold_change(change, checked_at, effects);
         }
     }
 
-    fn propose_change(
+    pub(super) fn propose_change(
         &mut self,
         change: &ConfChange,
         checked_at: LogIndex,
         effects: &mut Effects<R>,
     ) {
-        if self.would_block_writes(change) {
-            return effects.blocking_changes.push(change.id);
-        }
         if self.raw.propose_conf_change(change).is_err() {
             return effects.dropped.push(change.id);
         }
@@ -214,7 +188,7 @@ impl<R> RaftStage<R> {
         // The entries among the earlier inputs of this batch count too.
         self.settle(effects);
         match self.changes.last.max(self.raw.config_index()) <= checked_at {
-            true => self.propose_change(&first, checked_at, effects),
+            true => self.take_change(&first, Origin::Caller(checked_at), effects),
             false => effects.dropped.push(first.id),
         }
         effects.dropped.extend(held.map(|(change, _)| change.id));
@@ -226,14 +200,12 @@ impl<R> RaftStage<R> {
         change: &ConfChange,
         effects: &mut Effects<R>,
     ) {
-        let pending = self.raw.pending_conf_index();
-        let known = self.raw.basic_status().applied.max(self.raw.config_index());
         match self.raw.is_leader()
             && self.raw.term() == seen.term
-            && pending <= seen.index
-            && pending.min(self.changes.last) <= known
+            && self.raw.pending_conf_index() <= seen.index
+            && !self.has_unapplied_change()
         {
-            true => self.propose_change(change, seen.index, effects),
+            true => self.take_change(change, Origin::Caller(seen.index), effects),
             false => effects.dropped.push(change.id),
         }
     }
@@ -296,8 +268,10 @@ impl<R> RaftStage<R> {
         while self.held.front().is_some_and(|held| held.ticks > hold) {
             self.held.pop_front();
         }
-        let waits = |(change, _): &(ConfChange, _)| self.awaits_voters(change);
-        if self.knows_leader() && !self.held_changes.first().is_some_and(waits) {
+        if let Some(waiting) = &mut self.waiting_change {
+            waiting.ticks += 1;
+        }
+        if self.knows_leader() {
             self.release_changes(effects);
         }
     }

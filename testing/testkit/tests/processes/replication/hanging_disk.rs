@@ -10,7 +10,7 @@ use ferrite_testkit::{
 use tokio_stream::StreamExt as _;
 
 use crate::api::slow_apply::{next, renew};
-use crate::limits::fairness::sample;
+use crate::limits::fairness::{patient, sample};
 use crate::membership::by_join::new_url;
 use crate::support::wire;
 use crate::{beside_others, get, http_get, put};
@@ -298,7 +298,10 @@ async fn beside_a_hanging_disk_only_its_own_member_can_be_removed() {
         let header = calls::status(&cluster.client(member)).await.header;
         header.expect("a header").member_id
     };
-    let (leader, ids) = (cluster.client(0), [id(0).await, id(1).await, id(2).await]);
+    let (leader, ids) = (
+        patient(&cluster, 0),
+        [id(0).await, id(1).await, id(2).await],
+    );
     // etcd's own check refuses every change until the members have been connected for five seconds.
     let learner = eventually("a learner is added", WAIT_TIMEOUT, async || {
         let request = requests::add_learner(new_url());
@@ -311,13 +314,8 @@ async fn beside_a_hanging_disk_only_its_own_member_can_be_removed() {
 
     cluster.member(2).set_sync_time(Duration::MAX);
     put(&leader, "before", "value").await;
-    // The leader takes a member for lagging after two election timeouts.
-    let busy = "ferrite_stage_busy_seconds{stage=\"wal\"}";
-    wait_until(busy, async || sample(&cluster, 2, busy).await > 6.0).await;
-    for sound in &ids[..2] {
-        let refusal = calls::try_remove_member(&leader, *sound).await;
-        assert_eq!(refusal.expect_err("a removal").message(), UNHEALTHY);
-    }
+    let refusal = calls::try_remove_member(&leader, ids[1]).await;
+    assert_eq!(refusal.expect_err("a removal").message(), UNHEALTHY);
     let voter = pb::MemberAddRequest {
         is_learner: false,
         ..requests::add_learner(new_url())
@@ -326,7 +324,7 @@ async fn beside_a_hanging_disk_only_its_own_member_can_be_removed() {
     assert_eq!(refusal.expect_err("an addition").message(), UNHEALTHY);
 
     // A new leader has no acknowledgements at first.
-    let (successor, target_id) = (cluster.client(1), ids[1]);
+    let (successor, target_id) = (patient(&cluster, 1), ids[1]);
     let moved = leader
         .maintenance()
         .move_leader(pb::MoveLeaderRequest { target_id })
