@@ -584,6 +584,22 @@ fn a_new_leader_holds_a_change_of_the_voters_until_their_quorum_has_answered() {
 }
 
 #[test]
+fn beside_a_stalled_database_only_a_silent_voter_is_removed_at_once() {
+    for is_silent in [false, true] {
+        let mut stage = Led::new(3).stage;
+        let (kind, last_index) = (MessageType::MsgHeartbeatResp, stage.leadership().last_index);
+        let mut stalled = fixtures::message(kind, MemberId(2), MemberId(1), Term(1));
+        stalled.reject = true;
+        for _ in 0..20 {
+            stage.step([Input::Peer(stalled.clone()), tick()]);
+            stage.step((!is_silent).then(|| message(kind, MemberId(3), Term(1))));
+        }
+        stage.step([Input::ProposeConfChange(removal_of(MemberId(3)))]);
+        assert_eq!(stage.leadership().last_index > last_index, is_silent);
+    }
+}
+
+#[test]
 fn a_member_campaigns_in_the_middle_of_a_batch_whose_change_is_in_its_database() {
     let mut stage = stage((1..=4).map(MemberId).collect());
     let change = removal_of(MemberId(4));
