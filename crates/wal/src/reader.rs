@@ -584,7 +584,7 @@ pub(crate) fn read_all(
 
 /// The snapshot records from which the log can be read to its end, oldest first.
 pub(crate) fn valid_snapshots(fs: &dyn Fs, dir: &Path) -> Result<Vec<walpb::Snapshot>, Error> {
-    valid_snapshots_in(fs, dir, &segments(fs, dir)?)
+    Ok(snapshot_records(fs, dir, &segments(fs, dir)?)?.into_starting_points())
 }
 
 /// The metadata of the newest segment whose first records can be read.
@@ -610,28 +610,27 @@ pub(crate) fn newest_valid_snapshot(
     let mut count = 1;
     loop {
         let tail = &all[all.len().saturating_sub(count)..];
-        let newest = valid_snapshots_in(fs, dir, tail)?.pop();
-        if newest.is_some() || tail.len() == all.len() {
-            return Ok(newest);
+        let records = snapshot_records(fs, dir, tail)?;
+        let is_enough = (records.first_needed()).is_some_and(|index| tail[0].index <= index);
+        if is_enough || tail.len() == all.len() {
+            return Ok(records.into_starting_points().pop());
         }
         count *= 2;
     }
 }
 
-fn valid_snapshots_in(
+fn snapshot_records(
     fs: &dyn Fs,
     dir: &Path,
     segments: &[SegmentName],
-) -> Result<Vec<walpb::Snapshot>, Error> {
+) -> Result<SnapshotRecords, Error> {
     let mut reader = LogReader::open(fs, dir, segments)?;
     let mut records = SnapshotRecords::at(segments.first().map_or(LogIndex::ZERO, |it| it.index));
     let mut state = raftpb::HardState::default();
     loop {
         let item = match reader.next() {
             Ok(Some(item)) => item,
-            Ok(None) | Err(Error::UnexpectedEof { .. }) => {
-                return Ok(records.into_starting_points());
-            }
+            Ok(None) | Err(Error::UnexpectedEof { .. }) => return Ok(records),
             Err(error) => return Err(error),
         };
         match item.record.kind {

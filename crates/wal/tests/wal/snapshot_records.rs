@@ -21,9 +21,9 @@ use Write::{Commit, Entries, Record, Restart};
 use crate::common::{DIR, disk, entry, metadata, options, snapshot, state};
 
 /// Writes a log that begins with the entries 1 to 9 of term 1 and a snapshot at entry 2.
-fn written(writes: &[Write]) -> MemFs {
+fn written(writes: &[Write], segment_bytes: u64) -> MemFs {
     let (fs, dir) = (disk(1), Path::new(DIR));
-    let mut wal = Wal::create(dir, &metadata(), options(&fs, 1 << 20)).expect("creates");
+    let mut wal = Wal::create(dir, &metadata(), options(&fs, segment_bytes)).expect("creates");
     for write in [Entries(1, 9, 1), Commit(3), Record(2, 1)]
         .iter()
         .chain(writes)
@@ -43,7 +43,7 @@ fn written(writes: &[Write]) -> MemFs {
                 let start = Wal::newest_valid_snapshot_on(&fs, dir)
                     .expect("reads")
                     .expect("a record");
-                (wal, _) = Wal::open(dir, &start, options(&fs, 1 << 20)).expect("opens");
+                (wal, _) = Wal::open(dir, &start, options(&fs, segment_bytes)).expect("opens");
                 wal.revoke_waiting_snapshots(&start)
             }
         };
@@ -52,10 +52,11 @@ fn written(writes: &[Write]) -> MemFs {
     fs
 }
 
-/// Checks that all readers agree on the starting points, and on the last index of the log.
+/// Checks that all readers agree on the starting points, and on the last index of the log. The highest one must not depend on
+/// where the segments end.
 #[track_caller]
 fn check(writes: &[Write], starting_points: &[u64], last: u64) {
-    let (fs, dir) = (written(writes), Path::new(DIR));
+    let (fs, dir) = (written(writes, 1 << 20), Path::new(DIR));
     let records = Wal::valid_snapshots_on(&fs, dir).expect("reads");
     assert_eq!(
         Vec::from_iter(records.iter().map(|it| it.index.0)),
@@ -70,6 +71,14 @@ fn check(writes: &[Write], starting_points: &[u64], last: u64) {
     for (index, damaged) in [(last, 0), (last + 1, 1)] {
         let found = ferrite_wal::verify(&fs, dir, LogIndex(index), &mut || ()).expect("reads");
         assert_eq!(found.len(), damaged, "{found:?}");
+    }
+    for segment_bytes in (64..640).step_by(8) {
+        let fs = written(writes, segment_bytes);
+        let found = Wal::newest_valid_snapshot_on(&fs, dir).expect("reads");
+        assert_eq!(found, newest, "segments of {segment_bytes} bytes");
+        let start = found.expect("a record");
+        let log = Wal::read_on(&fs, dir, &start).expect("reads");
+        assert_eq!(start.index.0 + log.entries.len() as u64, last);
     }
 }
 
@@ -92,6 +101,21 @@ fn a_late_record_of_etcds_own_snapshot_does_not_hide_a_leaders() {
     check(&[leaders, Commit(50), own, Entries(51, 52, 2)], &[50], 52);
     check(&[leaders, own, Commit(50)], &[50], 50);
     check(&[leaders, own, Entries(51, 52, 2), Commit(51)], &[50], 52);
+}
+
+#[test]
+fn a_late_record_of_etcds_own_snapshot_does_not_revive_the_entries_that_a_leaders_has_replaced() {
+    let own = Record(3, 1);
+    for index in [5, 9] {
+        let (leaders, commit) = (Record(index, 2), Commit(index));
+        let next = Entries(index + 1, 12, 2);
+        check(&[leaders, commit, own, next], &[index], 12);
+        check(&[leaders, own, commit, next], &[index], 12);
+        check(&[leaders, own, next, Commit(12)], &[index], 12);
+        // etcd is killed before the commit index, and `--force-new-cluster` continues the old log.
+        let forced = [leaders, own, Restart, Entries(10, 12, 3), Commit(12)];
+        check(&forced, &[0, 2, 3], 12);
+    }
 }
 
 #[test]
