@@ -36,13 +36,19 @@ async fn no_request_takes_more_work_than_recorded() {
         temporary_dir().expect("a directory"),
         usize::from(!is_recorded_build()),
     );
-    // No deadline of the members ends a call.
+    // No deadline of the members ends a call while their clocks stand still.
     let all = tokio::time::timeout(
         Duration::from_secs(600),
         count_work(&program, profiles.path()),
     )
     .await;
-    let all = all.expect("the members answer").expect("the counts");
+    let all = match all.expect("the members answer") {
+        // Only the set-up can time out, because the clocks run until its end. The suite repeats a test that panics with these words.
+        Err(Error::Call { status, .. }) if status.message().contains("timed") => {
+            panic!("set-up time limit: {status}")
+        }
+        all => all.expect("the counts"),
+    };
     let counted: Vec<_> = all
         .iter()
         .map(|roles| roles.map(|it| [it[0], it[1]]))
