@@ -584,7 +584,7 @@ fn a_new_leader_holds_a_change_of_the_voters_until_their_quorum_has_answered() {
 }
 
 #[test]
-fn beside_a_stalled_database_only_a_silent_voter_is_removed_at_once() {
+fn no_other_voter_of_three_is_removed_beside_a_stalled_database() {
     for is_silent in [false, true] {
         let mut stage = Led::new(3).stage;
         let (kind, last_index) = (MessageType::MsgHeartbeatResp, stage.leadership().last_index);
@@ -595,7 +595,7 @@ fn beside_a_stalled_database_only_a_silent_voter_is_removed_at_once() {
             stage.step((!is_silent).then(|| message(kind, MemberId(3), Term(1))));
         }
         stage.step([Input::ProposeConfChange(removal_of(MemberId(3)))]);
-        assert_eq!(stage.leadership().last_index > last_index, is_silent);
+        assert_eq!(stage.leadership().last_index, last_index);
     }
 }
 

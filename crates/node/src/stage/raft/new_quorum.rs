@@ -115,15 +115,10 @@ impl<R> RaftStage<R> {
             Ok(ConfChangeType::ConfChangeRemoveNode) => voters.remove(&change.node_id),
             _ => false,
         };
-        // A member with a stalled database goes on storing entries while the quorum needs it. So a dead voter may be removed beside it.
-        let removes_dead_voter = !voters.contains(&change.node_id)
-            && change.node_id != self.params.id
-            && !self.is_heard(change.node_id);
-        let applies = |id| removes_dead_voter || !self.has_waiting_database(id);
         // A voter that is added has no progress, and is in neither group. So a cluster can grow from one voter.
         let (current, lagging): (Vec<_>, Vec<_>) = (self.raw.progress())
             .filter(|(id, _)| voters.contains(id))
-            .partition(|(id, it)| it.matched >= committed && applies(*id));
+            .partition(|(id, it)| it.matched >= committed && !self.has_waiting_database(*id));
         changes_voters && !lagging.is_empty() && current.len() <= voters.len() / 2
     }
 }
