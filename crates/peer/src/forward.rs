@@ -74,10 +74,12 @@ async fn exchange(peer: &Peer, request: Forward) -> Result<HttpReply, FetchError
     Ok(reply)
 }
 
+/// Connects to the address of an open stream. Only streams check the IDs, and a listed URL may lead to another cluster.
 async fn open(peer: &Peer) -> Result<(Conn, Arc<PeerUrl>), FetchError> {
-    let Some(url) = peer.pools.route().or_else(|| peer.picker.pick()) else {
-        let text = "the member has no peer URL that can be used";
-        return Err(FetchError::Url(text.to_owned()));
+    let Some(url) = peer.pools.route() else {
+        let text = "no stream of raft is open at the member's peer URLs";
+        let error = io::Error::new(io::ErrorKind::NotConnected, text);
+        return Err(FetchError::Dial(error));
     };
     let config = &peer.core.config;
     let limits = Timeouts {

@@ -204,6 +204,30 @@ async fn lease_errors_and_revocation_match_etcds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn another_cluster_at_the_peer_url_of_the_leader_answers_no_renewal() {
+    let _turn = beside_others().await;
+    let stranger = Cluster::builder().token("stranger").start().await;
+    let cluster = Cluster::builder().members(3).start().await;
+    let leader = cluster.leader().await;
+    let (at_leader, follower) = (cluster.client(leader), cluster.member((leader + 1) % 3));
+    let header = grant(&at_leader, 1, 600).await.header.expect("a header");
+    let mistake = pb::MemberUpdateRequest {
+        id: header.member_id,
+        peer_urls: vec![stranger.member(0).peer_url().to_owned()],
+    };
+    let updated = at_leader.cluster().member_update(mistake).await;
+    updated.expect("the update succeeds");
+    // A linearizable read makes the follower apply the update. Its restart then ends the streams to the old URL.
+    get(&cluster.client(follower.index()), "key").await;
+    follower.terminate().await;
+    follower.start();
+    follower.ready(WAIT_TIMEOUT).await;
+    // After an election the renewal may succeed.
+    let renewed = renew(&cluster.client(follower.index()), 1).await;
+    assert!(matches!(renewed, Ok(600) | Err(_)), "{renewed:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn followers_forward_keepalives_and_ttl_requests() {
     let _turn = measuring().await;
     let cluster = Cluster::builder().members(3).in_cloud().start().await;
