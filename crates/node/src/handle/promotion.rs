@@ -17,7 +17,8 @@ impl Node {
     /// Promotes a learner to a voter. Only the leader knows whether the learner has caught up.
     ///
     /// # Errors
-    /// [`Error::NotLeader`] if this member is not the leader; otherwise [`Error`].
+    /// [`Error::NotLeader`] if this member is not the leader, and [`Error::Dropped`] if another change is in progress, which may be
+    /// the same promotion. Otherwise [`Error`].
     pub async fn promote_member(&self, id: MemberId) -> Result<Vec<pb::Member>, Error> {
         let outcome = self.promote_locally(id).await;
         match &outcome {
@@ -62,7 +63,7 @@ impl Node {
         };
         match promoted.await {
             // Clients repeat a promotion after this error.
-            Err(Error::Dropped | Error::Unhealthy) => Err(Error::LearnerNotReady),
+            Err(Error::Unhealthy) => Err(Error::LearnerNotReady),
             outcome => members_of(outcome),
         }
     }

@@ -97,13 +97,8 @@ impl Caller {
         }
     }
 
-    /// Returns the token as the client has sent it.
-    pub fn sent_token(&self) -> Option<&HeaderValue> {
-        self.token.as_ref()
-    }
-
     /// Returns the token without the `Bearer ` prefix that some clients add.
-    fn token(&self) -> Option<&str> {
+    pub fn token(&self) -> Option<&str> {
         let bytes = self.token.as_ref()?.as_bytes();
         // A token that is not valid UTF-8 becomes the empty token, which is never valid.
         let text = std::str::from_utf8(bytes).unwrap_or_default();

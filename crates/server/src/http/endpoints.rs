@@ -603,6 +603,7 @@ async fn promote(node: &Node, method: &Method, id: &str) -> Response<Bytes> {
             StatusCode::PRECONDITION_FAILED,
             format!("etcdserver: {error}\n"),
         ),
+        // A follower repeats its request after this status. A refusal would be wrong while its earlier attempt is in progress.
         Err(error) => {
             tracing::warn!("member-id" = %hex(id), error = %error, "failed to promote a member");
             answer(

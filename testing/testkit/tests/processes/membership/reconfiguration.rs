@@ -12,6 +12,7 @@ use tonic::Code;
 use crate::durability::failpoints;
 use crate::limits::fairness::patient;
 use crate::replication::lagging_stages::with_failpoints;
+use crate::support::wire;
 use crate::{STABLE_ELECTION_MS, beside_others, http_get, put};
 
 /// How long the members must have been connected before another may join.
@@ -357,6 +358,43 @@ async fn a_promotion_succeeds_although_its_leader_is_replaced_before_it_has_appl
     for is_killed in [false, true] {
         promotion_outlives_its_leader(is_killed).await;
     }
+}
+
+/// A follower of etcd repeats its request after a lost connection, and passes a refusal on to its client.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_repetition_of_a_forwarded_promotion_that_is_in_progress_is_not_refused() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().members(3).election_ms(5_000);
+    let cluster = builder.extra_args(&["--hold-cluster-version=3.6"]).build();
+    found(&cluster, 2).await;
+    cluster.move_leader(0).await;
+    let id = add(&cluster, &[0], 2, true).await;
+    let (leader, voter, learner) = (cluster.member(0), cluster.member(1), cluster.member(2));
+    learner.start_once_with(&["--initial-cluster-state=existing".into()]);
+    learner.ready(WAIT_TIMEOUT).await;
+    voter.pause();
+
+    let path = format!("/members/promote/{id}");
+    let forward = async || {
+        wire::asked(leader.peer_url(), "POST", &path, "")
+            .await
+            .status
+    };
+    let first = eventually("the promotion succeeds", WAIT_TIMEOUT, async || {
+        forward().await.contains("200").then_some(())
+    });
+    let repetition = async {
+        wait_until("the first attempt is in progress", async || {
+            let page = http_get(leader.endpoint(), "/metrics").await;
+            page.contains("\netcd_server_proposals_pending 1\n")
+        })
+        .await;
+        let status = forward().await;
+        voter.resume();
+        status
+    };
+    let ((), status) = tokio::join!(first, repetition);
+    assert_eq!(status, "HTTP/1.1 500 Internal Server Error");
 }
 
 /// Clients take `no leader` for proof that a write was not executed.
