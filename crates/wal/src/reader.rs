@@ -584,7 +584,7 @@ pub(crate) fn read_all(
 
 /// The snapshot records from which the log can be read to its end, oldest first.
 pub(crate) fn valid_snapshots(fs: &dyn Fs, dir: &Path) -> Result<Vec<walpb::Snapshot>, Error> {
-    Ok(snapshot_records(fs, dir, &segments(fs, dir)?)?.into_starting_points())
+    valid_snapshots_in(fs, dir, &segments(fs, dir)?)
 }
 
 /// The metadata of the newest segment whose first records can be read.
@@ -610,27 +610,30 @@ pub(crate) fn newest_valid_snapshot(
     let mut count = 1;
     loop {
         let tail = &all[all.len().saturating_sub(count)..];
-        let records = snapshot_records(fs, dir, tail)?;
-        let is_enough = (records.first_needed()).is_some_and(|index| tail[0].index <= index);
-        if is_enough || tail.len() == all.len() {
-            return Ok(records.into_starting_points().pop());
+        let newest = valid_snapshots_in(fs, dir, tail)?.pop();
+        // Earlier segments can have a leader's record above a late record of etcd's own snapshot.
+        let is_highest = newest.as_ref().is_some_and(|it| it.index >= tail[0].index);
+        if is_highest || tail.len() == all.len() {
+            return Ok(newest);
         }
         count *= 2;
     }
 }
 
-fn snapshot_records(
+fn valid_snapshots_in(
     fs: &dyn Fs,
     dir: &Path,
     segments: &[SegmentName],
-) -> Result<SnapshotRecords, Error> {
+) -> Result<Vec<walpb::Snapshot>, Error> {
     let mut reader = LogReader::open(fs, dir, segments)?;
     let mut records = SnapshotRecords::at(segments.first().map_or(LogIndex::ZERO, |it| it.index));
     let mut state = raftpb::HardState::default();
     loop {
         let item = match reader.next() {
             Ok(Some(item)) => item,
-            Ok(None) | Err(Error::UnexpectedEof { .. }) => return Ok(records),
+            Ok(None) | Err(Error::UnexpectedEof { .. }) => {
+                return Ok(records.into_starting_points());
+            }
             Err(error) => return Err(error),
         };
         match item.record.kind {

@@ -4,24 +4,14 @@
 //! that index later. So:
 //!
 //! 1. A record waits until a commit index covers it. From then on it counts, whatever follows.
-//! 2. A later record without a higher index revokes a waiting one, unless the log continues from the index of the waiting one next.
-//!    etcd can write the record of its own snapshot between that of a leader's and its commit index.
-//! 3. A start revokes by repeating the record that it starts from. The old log may end at the revoked index, so after a repetition
-//!    the exception holds only for an index beyond the old log.
+//! 2. A later record without a higher index revokes a waiting one, unless the next entry or commit index continues from the index of
+//!    the waiting one. etcd can write the record of its own snapshot between that of a leader's and its commit index.
 
 use ferrite_proto::{LogIndex, Term, walpb};
 
 struct Waiting {
     record: walpb::Snapshot,
-    revoked: Revoked,
-}
-
-/// What has revoked a waiting record. A later variant replaces an earlier one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Revoked {
-    No,
-    ByNewRecord,
-    ByRepetition,
+    is_revoked: bool,
 }
 
 /// Takes the records of consecutive segments in the order in which they were written.
@@ -32,8 +22,6 @@ pub(crate) struct SnapshotRecords {
     /// The first index of each term in the entries since the last jump, ascending.
     terms: Vec<(LogIndex, Term)>,
     waiting: Vec<Waiting>,
-    /// The lowest index of a record that has revoked another one.
-    lowest_revoking: Option<LogIndex>,
     /// See [`SnapshotRecords::into_starting_points`].
     starting_points: Vec<walpb::Snapshot>,
 }
@@ -46,7 +34,6 @@ impl SnapshotRecords {
             last: first.saturating_sub(1),
             terms: Vec::new(),
             waiting: Vec::new(),
-            lowest_revoking: None,
             starting_points: Vec::new(),
         }
     }
@@ -55,7 +42,7 @@ impl SnapshotRecords {
     pub(crate) fn push_entry(&mut self, index: LogIndex, term: Term) -> Option<LogIndex> {
         let gap = (!self.reach(index.saturating_sub(1))).then_some(self.last);
         self.last = self.last.max(index);
-        self.waiting.retain(|it| it.revoked == Revoked::No);
+        self.waiting.retain(|it| !it.is_revoked);
         while self.terms.pop_if(|(first, _)| *first >= index).is_some() {}
         if self.terms.last().is_none_or(|(_, last)| *last != term) {
             self.terms.push((index, term));
@@ -66,26 +53,18 @@ impl SnapshotRecords {
     /// Takes the commit index of a hard state.
     pub(crate) fn push_commit(&mut self, commit: LogIndex) {
         self.reach(commit);
+        self.waiting.retain(|it| !it.is_revoked);
         self.commit = commit;
         self.count_covered();
     }
 
     pub(crate) fn push_record(&mut self, record: walpb::Snapshot) {
-        let is_repetition = (self.starting_points.last())
-            .is_some_and(|it| (it.index, it.term) == (record.index, record.term));
-        let revoked = match is_repetition {
-            true => Revoked::ByRepetition,
-            false => Revoked::ByNewRecord,
-        };
         for earlier in &mut self.waiting {
-            if earlier.record.index >= record.index {
-                earlier.revoked = earlier.revoked.max(revoked);
-                self.lowest_revoking = self.lowest_revoking.into_iter().chain([record.index]).min();
-            }
+            earlier.is_revoked |= earlier.record.index >= record.index;
         }
         self.waiting.push(Waiting {
             record,
-            revoked: Revoked::No,
+            is_revoked: false,
         });
         self.count_covered();
     }
@@ -93,11 +72,8 @@ impl SnapshotRecords {
     /// Takes the proof that the member was at this index. Returns whether entries or a snapshot have led there.
     pub(crate) fn reach(&mut self, index: LogIndex) -> bool {
         if let Some(installed) = self.waiting.iter_mut().rfind(|it| it.record.index == index) {
-            let is_jump = index > self.last;
-            if is_jump || installed.revoked == Revoked::ByNewRecord {
-                installed.revoked = Revoked::No;
-            }
-            if is_jump {
+            installed.is_revoked = false;
+            if index > self.last {
                 self.last = index;
                 self.terms.clear();
             }
@@ -110,18 +86,9 @@ impl SnapshotRecords {
         self.last
     }
 
-    /// The highest index of a waiting record that no start has revoked.
+    /// The highest index of a record that can still come to count.
     pub(crate) fn highest_waiting(&self) -> Option<LogIndex> {
-        let waiting = (self.waiting.iter()).filter(|it| it.revoked != Revoked::ByRepetition);
-        waiting.map(|it| it.record.index).max()
-    }
-
-    /// The index at or before which the segments must begin, so that no earlier segment can change the highest record that counts.
-    ///
-    /// An earlier segment can have a leader's record above a late one of etcd's own, or the record that a start has repeated.
-    pub(crate) fn first_needed(&self) -> Option<LogIndex> {
-        let highest = self.starting_points.last()?.index;
-        Some(self.lowest_revoking.map_or(highest, |it| it.min(highest)))
+        self.waiting.iter().map(|it| it.record.index).max()
     }
 
     /// The records that count, by ascending index, from the last one on that has replaced the log.
@@ -132,7 +99,7 @@ impl SnapshotRecords {
     fn count_covered(&mut self) {
         let commit = self.commit;
         let covered = self.waiting.extract_if(.., |it| it.record.index <= commit);
-        for Waiting { record, .. } in covered.filter(|it| it.revoked == Revoked::No) {
+        for Waiting { record, .. } in covered.filter(|it| !it.is_revoked) {
             let points = &mut self.starting_points;
             if points.last().is_some_and(|it| it.index > record.index) {
                 continue;

@@ -430,6 +430,9 @@ impl Wal {
         if self.waiting_snapshot.take() > Some(self.hard_state.commit) {
             rare_branch!("a start revokes a snapshot record");
             self.save_snapshot(start)?;
+            // The commit index makes the revocation final, also if the old log ends at the revoked index.
+            let state = self.hard_state;
+            self.save(Some(&state), &[], true)?;
         }
         Ok(())
     }

@@ -119,10 +119,21 @@ fn a_late_record_of_etcds_own_snapshot_does_not_revive_the_entries_that_a_leader
 }
 
 #[test]
+fn a_late_record_of_etcds_own_snapshot_may_equal_an_earlier_record() {
+    let (leaders, own) = (Record(5, 2), Record(2, 1));
+    check(&[leaders, own, Commit(5), Entries(6, 12, 2)], &[5], 12);
+}
+
+#[test]
 fn a_revoked_record_does_not_count_when_the_old_log_passes_it() {
-    // `--force-new-cluster` of Ferrite 0.3.0 has written the same repetition.
+    check(
+        &[Record(9, 2), Restart, Entries(10, 12, 3), Commit(12)],
+        &[0, 2],
+        12,
+    );
+    // `--force-new-cluster` of Ferrite 0.3.0 has written the same repetition, without a hard state.
     for revocation in [Restart, Record(2, 1)] {
-        for index in [5, 9, 10, 11] {
+        for index in [5, 10, 11] {
             check(
                 &[Record(index, 2), revocation, Entries(10, 12, 3), Commit(12)],
                 &[0, 2],
@@ -141,6 +152,13 @@ fn a_revoked_record_does_not_count_when_the_old_log_passes_it() {
             50,
         );
     }
+}
+
+/// Its log cannot be told from one in which etcd has installed the snapshot.
+#[test]
+fn a_log_that_0_3_has_forced_at_the_revoked_index_keeps_its_later_entries() {
+    let forced = [Record(9, 2), Record(2, 1), Entries(10, 12, 3), Commit(12)];
+    check(&forced, &[9], 12);
 }
 
 /// etcd starts from such a record, and may then purge the segments before it.
