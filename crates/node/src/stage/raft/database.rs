@@ -55,14 +55,6 @@ impl<R> RaftStage<R> {
         2 * self.databases.wait_ticks >= self.params.election_ticks
     }
 
-    /// For a leader: whether the next entry waits for the database of a voter.
-    pub(super) fn has_waiting_database(&self, id: MemberId) -> bool {
-        match id == self.params.id {
-            true => self.waits_for_database(),
-            false => self.databases.waiting.contains(&id),
-        }
-    }
-
     /// For a leader: whether a voter stores and applies entries.
     pub(super) fn is_sound(&self, id: MemberId) -> bool {
         match self.report_of(id) {

@@ -103,7 +103,9 @@ impl<R> RaftStage<R> {
         (is_own_removal && self.is_indispensable()) || self.moves_needed_voter(change)
     }
 
-    /// Whether the voters after a change are a quorum only with one that lacks this entry, or whose database has stalled.
+    /// Whether the voters after a change are a quorum only with one that lacks this entry.
+    ///
+    /// Only logs count. A member with a stalled database goes on storing entries while the quorum needs it.
     fn lacks_new_quorum(&self, change: &ConfChange, committed: LogIndex) -> bool {
         // Raft drops a change during a transfer.
         if !self.params.strict_reconfig_check || !self.raw.is_leader() || self.is_transferring() {
@@ -118,7 +120,7 @@ impl<R> RaftStage<R> {
         // A voter that is added has no progress, and is in neither group. So a cluster can grow from one voter.
         let (current, lagging): (Vec<_>, Vec<_>) = (self.raw.progress())
             .filter(|(id, _)| voters.contains(id))
-            .partition(|(id, it)| it.matched >= committed && !self.has_waiting_database(*id));
+            .partition(|(_, it)| it.matched >= committed);
         changes_voters && !lagging.is_empty() && current.len() <= voters.len() / 2
     }
 }
