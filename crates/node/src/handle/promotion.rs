@@ -7,6 +7,7 @@ use ferrite_lifecycle::updated_learners;
 use ferrite_membership::Cluster;
 use ferrite_proto::raftpb::ConfChange;
 use ferrite_proto::{MemberId, etcdserverpb as pb};
+use tokio::time::{Instant, sleep};
 
 use super::Node;
 use crate::error::Error;
@@ -17,10 +18,9 @@ impl Node {
     /// Promotes a learner to a voter. Only the leader knows whether the learner has caught up.
     ///
     /// # Errors
-    /// [`Error::NotLeader`] if this member is not the leader, and [`Error::Dropped`] if another change is in progress, which may be
-    /// the same promotion. Otherwise [`Error`].
+    /// [`Error::NotLeader`] if this member is not the leader; otherwise [`Error`].
     pub async fn promote_member(&self, id: MemberId) -> Result<Vec<pb::Member>, Error> {
-        let outcome = self.promote_locally(id).await;
+        let outcome = self.promote_after_other_changes(id).await;
         match &outcome {
             Ok(_) => self.metrics().promote_successes.inc(),
             Err(Error::NotLeader) => {}
@@ -30,6 +30,25 @@ impl Node {
             }
         }
         outcome
+    }
+
+    /// Waits for a change that is in progress, because it may be the same promotion: a follower repeats its request after a lost connection.
+    async fn promote_after_other_changes(&self, id: MemberId) -> Result<Vec<pb::Member>, Error> {
+        let votes = |cluster: &Cluster| cluster.voters().any(|it| it.id == id);
+        let has_voted_before = votes(&self.published().cluster());
+        let deadline = Instant::now() + self.config().request_timeout();
+        while Instant::now() < deadline {
+            let outcome = self.promote_locally(id).await;
+            let cluster = self.published().cluster();
+            match outcome {
+                Err(_) if votes(&cluster) && !has_voted_before => {
+                    return Ok(cluster.members.values().map(pb::Member::from).collect());
+                }
+                Err(Error::Dropped) => sleep(self.config().tick).await,
+                outcome => return outcome,
+            }
+        }
+        Err(Error::Timeout)
     }
 
     async fn promote_locally(&self, id: MemberId) -> Result<Vec<pb::Member>, Error> {

@@ -235,8 +235,6 @@ enum Attempt {
 async fn try_to_promote(node: &Node, id: u64, caller: &Caller) -> Attempt {
     match node.promote_member(MemberId(id)).await {
         Err(Error::NotLeader) => {}
-        // Clients repeat a promotion after this error.
-        Err(Error::Dropped) => return Attempt::Answered(Err(refused(&Error::LearnerNotReady))),
         answer => return Attempt::Answered(answer.map_err(|error| refused(&error))),
     }
     let leader = node.status().leader();
@@ -248,9 +246,7 @@ async fn try_to_promote(node: &Node, id: u64, caller: &Caller) -> Attempt {
     let reply = node.forward_with_token(leader, Purpose::Other, &path, Bytes::new(), token);
     match reply.await {
         Ok(reply) => answer_in(&reply).map_or(Attempt::Unanswered, Attempt::Answered),
-        Err(FetchError::Dial(error))
-            if [ErrorKind::ConnectionRefused, ErrorKind::NotConnected].contains(&error.kind()) =>
-        {
+        Err(FetchError::Dial(error)) if error.kind() == ErrorKind::ConnectionRefused => {
             Attempt::Unsent
         }
         Err(_) => Attempt::Unanswered,

@@ -389,12 +389,14 @@ async fn the_repetition_of_a_forwarded_promotion_that_is_in_progress_is_not_refu
             page.contains("\netcd_server_proposals_pending 1\n")
         })
         .await;
-        let status = forward().await;
+        let mut repeated = std::pin::pin!(forward());
+        let early = tokio::time::timeout(Duration::from_secs(1), &mut repeated).await;
+        assert!(early.is_err(), "an answer without a quorum: {early:?}");
         voter.resume();
-        status
+        repeated.await
     };
     let ((), status) = tokio::join!(first, repetition);
-    assert_eq!(status, "HTTP/1.1 500 Internal Server Error");
+    assert_eq!(status, "HTTP/1.1 200 OK");
 }
 
 /// Clients take `no leader` for proof that a write was not executed.
