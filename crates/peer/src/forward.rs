@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
-use http::{HeaderValue, Method, Request};
+use http::{HeaderValue, Method, Request, StatusCode};
 use tokio::sync::oneshot;
 
 use crate::body::full_body;
 use crate::client::{Conn, FetchError, HttpReply, Timeouts};
+use crate::headers::CLUSTER_ID;
 use crate::peer::Peer;
 use crate::pools::{Purpose, Taken};
 use crate::url::PeerUrl;
@@ -57,35 +58,64 @@ pub(crate) async fn send(peer: Arc<Peer>, request: Forward) -> Result<HttpReply,
     reply.await.map_err(stopped)?
 }
 
+/// Prefers the address of an open stream, which needs no lookup. A stream outlives a change of that address, so a listed URL is next.
 async fn exchange(peer: &Peer, request: Forward) -> Result<HttpReply, FetchError> {
+    if let Some(route) = peer.pools.route() {
+        let outcome = attempt(peer, &request, route).await;
+        if !has_missed_member(&outcome) {
+            return outcome;
+        }
+    }
+    let Some(url) = peer.picker.pick() else {
+        let text = "the member has no peer URL that can be used";
+        return Err(FetchError::Url(text.to_owned()));
+    };
+    let outcome = attempt(peer, &request, Arc::clone(&url)).await;
+    if has_missed_member(&outcome) {
+        peer.picker.unreachable(&url);
+    }
+    outcome
+}
+
+/// Whether no connection was made, or a member of another cluster has refused the request. Either way nobody has executed it.
+fn has_missed_member(outcome: &Result<HttpReply, FetchError>) -> bool {
+    match outcome {
+        Ok(reply) => reply.status == StatusCode::MISDIRECTED_REQUEST,
+        Err(error) => matches!(error, FetchError::Dial(_)),
+    }
+}
+
+/// Sends the request on an idle connection, or on a new one to `url`.
+async fn attempt(
+    peer: &Peer,
+    request: &Forward,
+    url: Arc<PeerUrl>,
+) -> Result<HttpReply, FetchError> {
     let (mut conn, url) = match peer.pools.take(request.purpose).await {
         Taken::Idle(conn, url) => (*conn, url),
-        Taken::MayOpen(_permit) => open(peer).await?,
+        Taken::MayOpen(_permit) => (open(peer, &url).await?, url),
     };
     let mut post = Request::builder()
         .method(Method::POST)
-        .uri(request.path)
+        .uri(&request.path)
         .header(HOST, url.authority())
+        .header(CLUSTER_ID, peer.core.headers.cluster())
         .header(CONTENT_TYPE, "application/protobuf")
-        .body(full_body(request.body))?;
-    (post.headers_mut()).extend(request.token.map(|token| (AUTHORIZATION, token)));
-    let reply = conn.fetch(post, request.reply_bytes_max).await?;
-    peer.pools.put_back(request.purpose, conn, url);
-    Ok(reply)
+        .body(full_body(request.body.clone()))?;
+    (post.headers_mut()).extend(request.token.clone().map(|token| (AUTHORIZATION, token)));
+    let outcome = conn.fetch(post, request.reply_bytes_max).await;
+    if outcome.is_ok() && !has_missed_member(&outcome) {
+        peer.pools.put_back(request.purpose, conn, url);
+    }
+    outcome
 }
 
-/// Connects to the address of an open stream. Only streams check the IDs, and a listed URL may lead to another cluster.
-async fn open(peer: &Peer) -> Result<(Conn, Arc<PeerUrl>), FetchError> {
-    let Some(url) = peer.pools.route() else {
-        let text = "no stream of raft is open at the member's peer URLs";
-        let error = io::Error::new(io::ErrorKind::NotConnected, text);
-        return Err(FetchError::Dial(error));
-    };
+async fn open(peer: &Peer, url: &PeerUrl) -> Result<Conn, FetchError> {
     let config = &peer.core.config;
     let limits = Timeouts {
         dial: config.dial_timeout,
         read: None,
         write: Some(config.write_timeout),
     };
-    Ok((Conn::open(&*peer.core.connector, &url, limits).await?, url))
+    Conn::open(&*peer.core.connector, url, limits).await
 }

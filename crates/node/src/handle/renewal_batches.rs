@@ -151,7 +151,7 @@ impl Node {
         if reply.status == StatusCode::OK && reply.body.len() == length {
             return decode(&reply.body);
         }
-        match reply.status.is_client_error() {
+        match reply.status.is_client_error() && reply.status != StatusCode::MISDIRECTED_REQUEST {
             true => self.0.renewal_batches.lock().refused_in_term = Some(term),
             false => self.log_unusable_reply(leader, BATCH_PATH, &reply),
         }

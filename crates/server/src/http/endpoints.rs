@@ -502,6 +502,9 @@ async fn run_health_checks(
 /// Handles the requests of other members on the peer port, except for Raft messages.
 pub async fn serve_peer(node: &Node, request: Request<Incoming>) -> Response<Bytes> {
     let (parts, body) = request.into_parts();
+    let asked = parts.headers.get("X-Etcd-Cluster-ID");
+    let is_for_other_cluster =
+        asked.is_some_and(|id| !id.is_empty() && *id != hex(node.cluster_id()));
     let hashes = parts.uri.path() == HASH_PATH;
     let mut response = match parts.uri.path() {
         "/version" => {
@@ -515,13 +518,7 @@ pub async fn serve_peer(node: &Node, request: Request<Incoming>) -> Response<Byt
         HASH_PATH => match reject_non_get(&parts.method) {
             Some(refused) => refused,
             None => {
-                let asked = parts
-                    .headers
-                    .get("X-Etcd-Cluster-ID")
-                    .map(HeaderValue::as_bytes);
-                if asked.is_some_and(|asked| {
-                    !asked.is_empty() && asked != hex(node.cluster_id()).as_bytes()
-                }) {
+                if is_for_other_cluster {
                     text(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch\n")
                 } else {
                     let agent = parts.headers.get(http::header::USER_AGENT);
@@ -532,7 +529,9 @@ pub async fn serve_peer(node: &Node, request: Request<Incoming>) -> Response<Byt
             }
         },
         RENEW_PATH | BATCH_PATH | INTERNAL_PATH => {
-            return if parts.method == Method::POST {
+            return if is_for_other_cluster {
+                other_cluster()
+            } else if parts.method == Method::POST {
                 lease(node, &parts.uri, body).await
             } else {
                 text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n")
@@ -559,6 +558,7 @@ pub async fn serve_peer(node: &Node, request: Request<Incoming>) -> Response<Byt
             },
         },
         path => match path.strip_prefix("/members/promote/") {
+            Some(_) if is_for_other_cluster => other_cluster(),
             Some(id) => promote(node, &parts.method, id).await,
             None => return not_found(),
         },
@@ -571,6 +571,11 @@ pub async fn serve_peer(node: &Node, request: Request<Incoming>) -> Response<Byt
         response.headers_mut().insert("X-Etcd-Cluster-ID", id);
     }
     response
+}
+
+/// Refuses a request that a follower of another cluster has forwarded. The follower would pass 404 or 412 on to its client.
+fn other_cluster() -> Response<Bytes> {
+    text(StatusCode::MISDIRECTED_REQUEST, "cluster ID mismatch\n")
 }
 
 fn member_list(node: &Node) -> Response<Bytes> {
@@ -603,7 +608,6 @@ async fn promote(node: &Node, method: &Method, id: &str) -> Response<Bytes> {
             StatusCode::PRECONDITION_FAILED,
             format!("etcdserver: {error}\n"),
         ),
-        // A follower repeats its request after this status. A refusal would be wrong while its earlier attempt is in progress.
         Err(error) => {
             tracing::warn!("member-id" = %hex(id), error = %error, "failed to promote a member");
             answer(

@@ -8,6 +8,7 @@ use ferrite_testkit::{
 };
 use tokio_stream::StreamExt as _;
 
+use crate::support::wire;
 use crate::{beside_others, get, measuring};
 
 async fn grant(client: &Client, id: i64, ttl: i64) -> pb::LeaseGrantResponse {
@@ -225,6 +226,32 @@ async fn another_cluster_at_the_peer_url_of_the_leader_answers_no_renewal() {
     // After an election the renewal may succeed.
     let renewed = renew(&cluster.client(follower.index()), 1).await;
     assert!(matches!(renewed, Ok(600) | Err(_)), "{renewed:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn renewals_reach_the_new_peer_url_of_a_leader_whose_streams_stay_at_the_old_one() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().members(3).relayed(Duration::ZERO);
+    let cluster = builder.start().await;
+    let leader = cluster.leader().await;
+    let (at_leader, follower) = (cluster.client(leader), cluster.client((leader + 1) % 3));
+    let header = grant(&at_leader, 1, 600).await.header.expect("a header");
+    let flags = cluster.member(leader).command(ServerKind::Ferrite);
+    let mut flags = flags.iter().flat_map(|flag| flag.split('='));
+    flags.find(|it| *it == "--listen-peer-urls");
+    let without_relay = pb::MemberUpdateRequest {
+        id: header.member_id,
+        peer_urls: vec![flags.next().expect("a URL").to_owned()],
+    };
+    let updated = follower.cluster().member_update(without_relay).await;
+    updated.expect("the update succeeds");
+    cluster.refuse_peer_connections(leader);
+    let old = wire::address(cluster.member(leader).peer_url());
+    wait_until("the old port is closed", async || {
+        tokio::net::TcpStream::connect(&old).await.is_err()
+    })
+    .await;
+    assert_eq!(renew(&follower, 1).await.expect("a renewal"), 600);
 }
 
 #[tokio::test(flavor = "multi_thread")]
