@@ -515,7 +515,7 @@ pub(crate) fn read_all(
             record::ENTRY => {
                 let entry = item.entry(&hard_state)?;
                 let index = entry.index;
-                records.push_entry(index, entry.term);
+                records.push_entry(&entry);
                 log.push(entry).map_err(|last| Error::SliceOutOfRange {
                     file: item.file.to_path_buf(),
                     offset: item.offset,
@@ -607,16 +607,18 @@ pub(crate) fn newest_valid_snapshot(
 ) -> Result<Option<walpb::Snapshot>, Error> {
     let all = segments(fs, dir)?;
     // Usually the last segment has a snapshot record. Doubling the number limits what is read twice.
-    let mut count = 1;
+    let (mut too_few, mut factor) = (0, 2);
     loop {
-        let tail = &all[all.len().saturating_sub(count)..];
-        let newest = valid_snapshots_in(fs, dir, tail)?.pop();
-        // Earlier segments can have a leader's record above a late record of etcd's own snapshot.
-        let is_highest = newest.as_ref().is_some_and(|it| it.index >= tail[0].index);
-        if is_highest || tail.len() == all.len() {
-            return Ok(newest);
+        let count = (too_few * factor).clamp(too_few + 1, all.len());
+        let tail = &all[all.len() - count..];
+        match valid_snapshots_in(fs, dir, tail).map(|mut records| records.pop()) {
+            // Earlier segments can have a leader's record above a late record of etcd's own snapshot.
+            Ok(Some(newest)) if newest.index >= tail[0].index => return Ok(Some(newest)),
+            Ok(_) if count < all.len() => too_few = count,
+            // The damage may be in a segment that is not needed.
+            Err(_) if count > too_few + 1 => factor = 1,
+            found => return found,
         }
-        count *= 2;
     }
 }
 
@@ -638,8 +640,7 @@ fn valid_snapshots_in(
         };
         match item.record.kind {
             record::ENTRY => {
-                let entry = item.entry(&state)?;
-                records.push_entry(entry.index, entry.term);
+                records.push_entry(&item.entry(&state)?);
             }
             record::STATE => {
                 state = item.hard_state(&state)?;

@@ -7,7 +7,9 @@
 //! 2. A later record without a higher index revokes a waiting one, unless the next entry or commit index continues from the index of
 //!    the waiting one. etcd can write the record of its own snapshot between that of a leader's and its commit index.
 
+use ferrite_proto::raftpb::{ConfChange, Entry, EntryType};
 use ferrite_proto::{LogIndex, Term, walpb};
+use prost::Message as _;
 
 struct Waiting {
     record: walpb::Snapshot,
@@ -39,7 +41,11 @@ impl SnapshotRecords {
     }
 
     /// Takes an entry. Returns the index after which entries are missing, if no snapshot explains that.
-    pub(crate) fn push_entry(&mut self, index: LogIndex, term: Term) -> Option<LogIndex> {
+    pub(crate) fn push_entry(&mut self, entry: &Entry) -> Option<LogIndex> {
+        let Entry { index, term, .. } = *entry;
+        // `--force-new-cluster` of Ferrite 0.3.0 writes no hard state after its revocation, and its old log may end at the revoked index.
+        self.waiting
+            .retain(|it| !(it.is_revoked && is_forged(entry)));
         let gap = (!self.reach(index.saturating_sub(1))).then_some(self.last);
         self.last = self.last.max(index);
         self.waiting.retain(|it| !it.is_revoked);
@@ -113,4 +119,10 @@ impl SnapshotRecords {
             points.push(record);
         }
     }
+}
+
+/// Whether `--force-new-cluster` has written this entry. A change of the membership that was proposed has the ID of its request.
+fn is_forged(entry: &Entry) -> bool {
+    entry.entry_type == EntryType::EntryConfChange as i32
+        && ConfChange::decode(&*entry.data).is_ok_and(|change| change.id == 0)
 }

@@ -99,8 +99,8 @@ fn verify_segment(
             kind if expected == Some(kind) => {}
             kind if expected.is_some() => return Err(reader::unknown(&item, kind)),
             record::ENTRY => {
-                let raftpb::Entry { index, term, .. } = item.entry(&state)?;
-                let gap = records.push_entry(index, term);
+                let entry = item.entry(&state)?;
+                let (index, gap) = (entry.index, records.push_entry(&entry));
                 if let (true, Some(last)) = (std::mem::replace(&mut is_last_exact, true), gap) {
                     return Err(Error::SliceOutOfRange {
                         file: path,

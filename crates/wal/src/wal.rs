@@ -413,6 +413,11 @@ impl Wal {
     /// Appends a snapshot's index, term and conf state, which are durable on return. The `.snap` file must be durable
     /// before the call: a record must never exist without its file.
     pub fn save_snapshot(&mut self, snapshot: &walpb::Snapshot) -> Result<(), Error> {
+        self.append_snapshot(snapshot)?;
+        self.sync()
+    }
+
+    fn append_snapshot(&mut self, snapshot: &walpb::Snapshot) -> Result<(), Error> {
         self.check()?;
         if snapshot.index > LogIndex::ZERO && snapshot.conf_state.is_none() {
             return Err(Error::ConfStateMissing {
@@ -421,7 +426,7 @@ impl Wal {
         }
         self.append(record::SNAPSHOT, snapshot)?;
         self.last_index = self.last_index.max(snapshot.index);
-        self.sync()
+        Ok(())
     }
 
     /// Revokes the snapshot records that a crash has left without their commit index, if there are any. `start` is the record that
@@ -429,7 +434,7 @@ impl Wal {
     pub fn revoke_waiting_snapshots(&mut self, start: &walpb::Snapshot) -> Result<(), Error> {
         if self.waiting_snapshot.take() > Some(self.hard_state.commit) {
             rare_branch!("a start revokes a snapshot record");
-            self.save_snapshot(start)?;
+            self.append_snapshot(start)?;
             // The commit index makes the revocation final, also if the old log ends at the revoked index.
             let state = self.hard_state;
             self.save(Some(&state), &[], true)?;

@@ -2,21 +2,26 @@
 
 use std::path::Path;
 
+use ferrite_proto::raftpb::{ConfChange, ConfChangeType, EntryType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_wal::Wal;
+use ferrite_wal::fs::Fs as _;
 use ferrite_wal::memfs::MemFs;
+use ferrite_wal::names::parse_wal_name;
 
 #[derive(Debug, Clone, Copy)]
 enum Write {
     /// The first index, the last one and the term.
     Entries(u64, u64, u64),
+    /// The entry with which `--force-new-cluster` removes a member, at this index.
+    Forged(u64),
     Commit(u64),
     /// The index and the term.
     Record(u64, u64),
     /// A start that revokes the waiting records.
     Restart,
 }
-use Write::{Commit, Entries, Record, Restart};
+use Write::{Commit, Entries, Forged, Record, Restart};
 
 use crate::common::{DIR, disk, entry, metadata, options, snapshot, state};
 
@@ -32,6 +37,17 @@ fn written(writes: &[Write], segment_bytes: u64) -> MemFs {
             Entries(first, last, term) => (first..=last).try_for_each(|index| {
                 wal.save(None, &[entry(LogIndex(index), Term(term), b"")], true)
             }),
+            Forged(index) => {
+                let removal = ConfChange {
+                    change_type: ConfChangeType::ConfChangeRemoveNode as i32,
+                    node_id: MemberId(12),
+                    ..ConfChange::default()
+                };
+                let data = prost::Message::encode_to_vec(&removal);
+                let mut forged = entry(LogIndex(index), Term(3), &data);
+                forged.entry_type = EntryType::EntryConfChange as i32;
+                wal.save(None, &[forged], true)
+            }
             Commit(index) => wal.save(
                 Some(&state(Term(4), MemberId(11), LogIndex(index))),
                 &[],
@@ -154,11 +170,32 @@ fn a_revoked_record_does_not_count_when_the_old_log_passes_it() {
     }
 }
 
-/// Its log cannot be told from one in which etcd has installed the snapshot.
 #[test]
-fn a_log_that_0_3_has_forced_at_the_revoked_index_keeps_its_later_entries() {
-    let forced = [Record(9, 2), Record(2, 1), Entries(10, 12, 3), Commit(12)];
-    check(&forced, &[9], 12);
+fn a_record_stays_revoked_if_0_3_has_forced_a_log_that_ends_at_its_index() {
+    let forced = [Record(9, 2), Record(2, 1), Forged(10), Commit(10)];
+    check(&forced, &[0, 2], 10);
+}
+
+#[test]
+fn damage_before_the_segments_that_a_start_needs_does_not_hide_the_record() {
+    let dir = Path::new(DIR);
+    for last in 21..50 {
+        let writes = [
+            Entries(10, 20, 1),
+            Commit(20),
+            Record(20, 1),
+            Entries(21, last, 1),
+        ];
+        let fs = written(&writes, 128);
+        let mut names = fs.list(dir).expect("lists");
+        names.retain(|name| parse_wal_name(name).is_some_and(|(_, first)| first <= LogIndex(20)));
+        let unneeded = &names[names.len() - 2];
+        // This byte is in the checksum of the metadata record.
+        assert!(fs.flip_bit(&dir.join(unneeded), 28, 0));
+        assert!(Wal::valid_snapshots_on(&fs, dir).is_err());
+        let newest = Wal::newest_valid_snapshot_on(&fs, dir).expect("reads");
+        assert_eq!(newest.map(|it| it.index), Some(LogIndex(20)), "{last}");
+    }
 }
 
 /// etcd starts from such a record, and may then purge the segments before it.
