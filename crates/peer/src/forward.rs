@@ -58,30 +58,34 @@ pub(crate) async fn send(peer: Arc<Peer>, request: Forward) -> Result<HttpReply,
     reply.await.map_err(stopped)?
 }
 
-/// Prefers the address of an open stream, which needs no lookup. A stream outlives a change of that address, so a listed URL is next.
+/// Tries the address of an open stream, which needs no lookup, and a listed URL. A stream outlives an update of the member's URLs, so
+/// its address comes first only while its URL is listed.
 async fn exchange(peer: &Peer, request: Forward) -> Result<HttpReply, FetchError> {
-    if let Some(route) = peer.pools.route() {
-        let outcome = attempt(peer, &request, route).await;
-        if !has_missed_member(&outcome) {
-            return outcome;
-        }
+    let route = peer.pools.route();
+    let is_outdated = route.as_ref().is_some_and(|url| !peer.picker.lists(url));
+    let mut urls = [route, peer.picker.pick()];
+    if is_outdated {
+        urls.reverse();
     }
-    let Some(url) = peer.picker.pick() else {
-        let text = "the member has no peer URL that can be used";
-        return Err(FetchError::Url(text.to_owned()));
-    };
-    let outcome = attempt(peer, &request, Arc::clone(&url)).await;
-    if has_missed_member(&outcome) {
+    let text = "the member has no peer URL that can be used";
+    let mut outcome = Err(FetchError::Url(text.to_owned()));
+    for url in urls.into_iter().flatten() {
+        outcome = attempt(peer, &request, Arc::clone(&url)).await;
+        if !has_missed_member(&outcome) {
+            break;
+        }
         peer.picker.unreachable(&url);
     }
     outcome
 }
 
-/// Whether no connection was made, or a member of another cluster has refused the request. Either way nobody has executed it.
+/// Whether no connection was made, or a member that never leads this cluster has refused the request. Nobody has executed it then.
 fn has_missed_member(outcome: &Result<HttpReply, FetchError>) -> bool {
     match outcome {
         Ok(reply) => reply.status == StatusCode::MISDIRECTED_REQUEST,
-        Err(error) => matches!(error, FetchError::Dial(_)),
+        // A connection that has closed during the request is reported in this variant too.
+        Err(FetchError::Dial(error)) => error.kind() != io::ErrorKind::UnexpectedEof,
+        Err(_) => false,
     }
 }
 

@@ -154,6 +154,11 @@ impl UrlPicker {
         state.0.get(state.1).cloned()
     }
 
+    /// Whether this is one of the URLs, with or without an address.
+    pub(crate) fn lists(&self, url: &PeerUrl) -> bool {
+        self.state.lock().0.iter().any(|it| it.text == url.text)
+    }
+
     /// Switches to the next URL if `url` is still selected, so that concurrent failures switch only once.
     pub(crate) fn unreachable(&self, url: &Arc<PeerUrl>) {
         let mut state = self.state.lock();

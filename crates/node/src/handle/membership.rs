@@ -161,7 +161,7 @@ impl Node {
     }
 
     /// Proposes a membership change and waits until it is applied. It has no time limit of its own.
-    pub(crate) async fn propose_conf_change(&self, change: ConfChange) -> ProposalResult {
+    async fn propose_conf_change(&self, change: ConfChange) -> ProposalResult {
         let id = self.next_id();
         self.wait_for(
             id,

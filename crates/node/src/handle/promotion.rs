@@ -73,9 +73,7 @@ impl Node {
         let promotion = Change::Promote(id).encode();
         // The entry may be committed under another leader, so only its application answers the client.
         let promoted = async {
-            let Some(seen) = self.restore_role(seen, &cluster, id).await? else {
-                return self.propose_conf_change(promotion).await;
-            };
+            let seen = self.restore_role(seen, &cluster, id).await?.unwrap_or(seen);
             let request_id = self.next_id();
             let input = proposal_at(seen, promotion, request_id);
             self.wait_for(request_id, input, None).await

@@ -36,6 +36,8 @@ const DRAIN_BYTES_MAX: usize = 256 << 10;
 /// Maximum time for reading an unneeded request body.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The path of a forwarded promotion, without the ID of the member.
+pub(super) const PROMOTE_PREFIX: &str = "/members/promote/";
 /// Maximum size of a peer's request body in bytes.
 pub(super) const PEER_BODY_MAX: usize = 64 << 10;
 /// Time limit for receiving a peer's request body.
@@ -557,7 +559,7 @@ pub async fn serve_peer(node: &Node, request: Request<Incoming>) -> Response<Byt
                 ),
             },
         },
-        path => match path.strip_prefix("/members/promote/") {
+        path => match path.strip_prefix(PROMOTE_PREFIX) {
             Some(_) if is_for_other_cluster => other_cluster(),
             Some(id) => promote(node, &parts.method, id).await,
             None => return not_found(),

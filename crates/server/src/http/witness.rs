@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use ferrite_membership::members_json;
 use ferrite_node::background::corruption::HASH_PATH;
+use ferrite_node::handle::leases::INTERNAL_PATH;
+use ferrite_node::handle::renewals::{BATCH_PATH, RENEW_PATH};
 use ferrite_node::hex;
 use ferrite_proto::MemberId;
 use ferrite_supervisor::orders::{self, ORDER_PATH};
@@ -12,7 +14,7 @@ use ferrite_supervisor::witness::{LINKS_PATH, STALLED_DISK, WitnessNode};
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
 
-use super::endpoints::{health_page, json, not_found, plain_text, with_waits};
+use super::endpoints::{PROMOTE_PREFIX, health_page, json, not_found, plain_text, with_waits};
 use super::rejoin::{read_order, statement, unavailable};
 use crate::telemetry::metrics;
 
@@ -31,7 +33,7 @@ fn metrics_page(witness: &WitnessNode, headers: &HeaderMap) -> Response<Bytes> {
     })
 }
 
-/// Answers another member. The paths for databases, leases and downgrades do not exist, so that members ask elsewhere.
+/// Answers another member. The paths for databases and downgrades do not exist, so that members ask elsewhere.
 pub async fn serve_peer(witness: &WitnessNode, request: Request<Incoming>) -> Response<Bytes> {
     let ((parts, body), config, seen) = (request.into_parts(), witness.config(), witness.observe());
     let served = match parts.uri.path() {
@@ -59,6 +61,15 @@ pub async fn serve_peer(witness: &WitnessNode, request: Request<Incoming>) -> Re
                 .map_err(unavailable),
             Err(refusal) => Err(refusal),
         },
+        // A follower would take 404 for a lease or a member that does not exist.
+        path if [RENEW_PATH, BATCH_PATH, INTERNAL_PATH].contains(&path)
+            || path.starts_with(PROMOTE_PREFIX) =>
+        {
+            Err((
+                StatusCode::MISDIRECTED_REQUEST,
+                "a witness never leads".into(),
+            ))
+        }
         _ => Ok(not_found()),
     };
     let mut response = served.unwrap_or_else(|(status, text)| plain_text(status, text + "\n"));

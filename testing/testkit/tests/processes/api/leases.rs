@@ -8,7 +8,6 @@ use ferrite_testkit::{
 };
 use tokio_stream::StreamExt as _;
 
-use crate::support::wire;
 use crate::{beside_others, get, measuring};
 
 async fn grant(client: &Client, id: i64, ttl: i64) -> pb::LeaseGrantResponse {
@@ -245,12 +244,8 @@ async fn renewals_reach_the_new_peer_url_of_a_leader_whose_streams_stay_at_the_o
     };
     let updated = follower.cluster().member_update(without_relay).await;
     updated.expect("the update succeeds");
-    cluster.refuse_peer_connections(leader);
-    let old = wire::address(cluster.member(leader).peer_url());
-    wait_until("the old port is closed", async || {
-        tokio::net::TcpStream::connect(&old).await.is_err()
-    })
-    .await;
+    // The old address keeps its streams, and takes renewals without answering them.
+    cluster.relays().lose_responses_to(b"/leases");
     assert_eq!(renew(&follower, 1).await.expect("a renewal"), 600);
 }
 

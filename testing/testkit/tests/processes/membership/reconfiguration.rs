@@ -361,11 +361,9 @@ async fn a_promotion_succeeds_although_its_leader_is_replaced_before_it_has_appl
 }
 
 /// A follower of etcd repeats its request after a lost connection, and passes a refusal on to its client.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_repetition_of_a_forwarded_promotion_that_is_in_progress_is_not_refused() {
-    let _turn = beside_others().await;
+async fn repeat_forwarded_promotion(flags: &[&str]) {
     let builder = Cluster::builder().members(3).election_ms(5_000);
-    let cluster = builder.extra_args(&["--hold-cluster-version=3.6"]).build();
+    let cluster = builder.extra_args(flags).build();
     found(&cluster, 2).await;
     cluster.move_leader(0).await;
     let id = add(&cluster, &[0], 2, true).await;
@@ -397,6 +395,15 @@ async fn the_repetition_of_a_forwarded_promotion_that_is_in_progress_is_not_refu
     };
     let ((), status) = tokio::join!(first, repetition);
     assert_eq!(status, "HTTP/1.1 200 OK");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_repetition_of_a_forwarded_promotion_that_is_in_progress_succeeds() {
+    let _turn = beside_others().await;
+    tokio::join!(
+        repeat_forwarded_promotion(&[]),
+        repeat_forwarded_promotion(&["--hold-cluster-version=3.6"])
+    );
 }
 
 /// Clients take `no leader` for proof that a write was not executed.

@@ -248,6 +248,16 @@ async fn a_member_leaves_only_while_the_disk_of_the_witness_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_witness_does_not_report_a_lease_or_a_member_as_missing() {
+    let _turn = beside_others().await;
+    let cluster = settled(two_sites(Ferrite, Ferrite).start().await).await;
+    for path in ["/leases", "/leases/internal", "/members/promote/7"] {
+        let answer = wire::asked(cluster.member(WITNESS).peer_url(), "POST", path, "").await;
+        assert_eq!(answer.status, "HTTP/1.1 421 Misdirected Request", "{path}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_slots_outlast_a_kill_and_a_clean_stop_needs_none() {
     let _turn = beside_others().await;
     let builder = two_sites(Ferrite, Ferrite).election_ms(STABLE_ELECTION_MS);
