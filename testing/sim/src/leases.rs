@@ -346,7 +346,10 @@ impl World {
 
     /// Whether this read waits only for a quorum, and not for the apply stage.
     pub(crate) fn needs_only_quorum(&self, id: u64) -> bool {
-        matches!(self.reading.get(&id), Some(InternalRead::Renewal { .. }))
+        matches!(
+            self.reading.get(&id),
+            Some(InternalRead::Renewal { .. } | InternalRead::LeasePass { .. })
+        )
     }
 
     fn renewed_by(&mut self, lease: i64, member_index: usize) {

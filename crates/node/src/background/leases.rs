@@ -18,7 +18,7 @@ use crate::{Error, Node};
 
 /// Interval between two checks for expired leases.
 pub const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Most revocations in flight at once.
+/// Most revocations of one check that are in flight at once, as in etcd.
 const REVOKES_MAX: usize = 16;
 /// Most log entries with lease checkpoints that one check writes.
 const CHECKPOINT_BATCHES_MAX: usize = 500;
@@ -37,6 +37,9 @@ async fn run(node: &Node) {
     let leases = node.leases();
     let mut leader = node.status().watch_leader();
     let mut not_before = Instant::now();
+    // A check does not wait for the revocations of earlier ones, or slow commits would limit the rate of expiries. They also go on
+    // after a change of the leader: the next one may commit them, and only this member knows that they are expiries.
+    let mut rounds = JoinSet::new();
     loop {
         leader.mark_unchanged();
         leases.demote_if_deposed();
@@ -47,13 +50,11 @@ async fn run(node: &Node) {
             () = sleep_until(due) => {}
         }
         not_before = Instant::now() + EXPIRY_INTERVAL;
-        let mut under_way = JoinSet::new();
+        while rounds.try_join_next().is_some() {}
         tokio::select! {
-            () = revoke_and_checkpoint(node, &mut under_way) => {}
+            () = revoke_and_checkpoint(node, &mut rounds) => {}
             _ = leader.changed() => {}
         }
-        // The next leader may commit these revocations, and only this member knows that they are expiries.
-        under_way.detach_all();
     }
 }
 
@@ -64,14 +65,15 @@ async fn sleep_until(due: Option<Instant>) {
     }
 }
 
-/// Revokes some of the expired leases, and checkpoints the remaining TTL of others.
-async fn revoke_and_checkpoint(node: &Node, under_way: &mut JoinSet<()>) {
+/// Begins to revoke some of the expired leases, and checkpoints the remaining TTL of others.
+async fn revoke_and_checkpoint(node: &Node, rounds: &mut JoinSet<()>) {
     let leases = node.leases();
     let check = LeaderCheck::for_expiry(leases.primary_term());
     if check == LeaderCheck::Refused {
         return;
     }
-    let Some(term) = node.confirmed_term(check, node.linearizable()).await else {
+    // The apply stage may lag. The raft stage drops a decision about a lease that the log has revoked since.
+    let Some(term) = node.confirmed_term(check, node.confirm_leader()).await else {
         tracing::warn!(
             "local-member-id" = %crate::hex(node.member_id()),
             "revoked no expired lease: this member cannot confirm that it leads"
@@ -80,19 +82,24 @@ async fn revoke_and_checkpoint(node: &Node, under_way: &mut JoinSet<()>) {
     };
     let now = Instant::now();
     let expired = leases.take_expired(now, now + node.config().request_timeout());
+    rounds.spawn(revoke_all(node.clone(), term, expired));
+    propose_checkpoints(node, term).await;
+}
+
+async fn revoke_all(node: Node, term: Term, expired: Vec<i64>) {
+    let mut under_way = JoinSet::new();
     for id in expired {
         if under_way.len() >= REVOKES_MAX {
             under_way.join_next().await;
         }
-        if !leases.leads_in(Some(term)) {
-            return;
+        if !node.leases().leads_in(Some(term)) {
+            break;
         }
         let node = node.clone();
         node.metrics().lease_expired.inc();
         under_way.spawn(async move { revoke(&node, term, id).await });
     }
     while under_way.join_next().await.is_some() {}
-    propose_checkpoints(node, term).await;
 }
 
 /// Proposes the remaining TTLs of long leases, so that the next leader does not restart them at their full TTL.

@@ -24,7 +24,7 @@ impl Node {
     }
 
     /// Returns once a quorum has confirmed the leader after the call began. It shares its round with the reads.
-    pub(super) async fn confirm_leader(&self) -> Result<(), Error> {
+    pub(crate) async fn confirm_leader(&self) -> Result<(), Error> {
         self.read_round(true).await
     }
 

@@ -627,6 +627,29 @@ async fn a_forwarded_renewal_gets_its_answer_from_a_leader_that_stays_two_second
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs failpoints"]
+async fn leases_expire_while_their_leader_is_a_minute_behind() {
+    let _turn = beside_others().await;
+    let (cluster, leader, follower) = three_members().await;
+    let quick = cluster.client(follower);
+    let leader_id = calls::status(&quick).await.leader;
+    // The second lease expires while the first revocation waits for the leader's apply stage.
+    for (id, ttl) in [(1, 8), (2, 10)] {
+        calls::grant(&cluster.client(leader), id, ttl).await;
+    }
+    before_entries(&cluster, leader, r#"sleep("1s")"#).await;
+    for _ in 0..70 {
+        put(&quick, "k", "v").await;
+    }
+    wait_until("both leases have ended", async || {
+        let listed = quick.lease().lease_leases(pb::LeaseLeasesRequest {}).await;
+        listed.is_ok_and(|it| it.get_ref().leases.is_empty())
+    })
+    .await;
+    assert_eq!(calls::status(&quick).await.leader, leader_id);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
 async fn a_stream_goes_on_renewing_behind_a_renewal_that_waits() {
     let _turn = beside_others().await;
     let (cluster, leader, follower) = three_members().await;
