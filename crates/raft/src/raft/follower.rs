@@ -93,7 +93,8 @@ impl<S: Storage> Raft<S> {
         // If an acknowledgement was lost, the leader sends an empty append after the response to this heartbeat.
         // One that waits for the disk is not lost.
         let receipt = self.receipt();
-        if receipt != self.acknowledged {
+        let waits_for_disk = receipt == self.acknowledged && receipt >= self.log.unstable.offset;
+        if !waits_for_disk {
             self.acknowledged = LogIndex::ZERO;
         }
         let mut answer = new_message(MessageType::MsgHeartbeatResp, m.from);
@@ -107,13 +108,13 @@ impl<S: Storage> Raft<S> {
 #[cfg(test)]
 mod tests {
     use ferrite_fixtures as fixtures;
-    use ferrite_proto::raftpb::{Message, MessageType};
+    use ferrite_proto::raftpb::{Entry, Message, MessageType};
     use ferrite_proto::{LogIndex, MemberId, Term};
 
     use crate::{Config, MemStorage, RawNode};
 
-    #[test]
-    fn an_empty_append_is_acknowledged_once_between_heartbeats() {
+    /// Member 2 of two voters, with a snapshot at index 1.
+    fn follower(runs_ahead_of_storage: bool) -> RawNode<MemStorage> {
         let mut storage = MemStorage::new();
         let conf_state = fixtures::voters([1, 2]);
         let snapshot = fixtures::snapshot(LogIndex(1), Term(1), Some(conf_state), "");
@@ -123,37 +124,86 @@ mod tests {
             applied: LogIndex(1),
             async_storage_writes: true,
             skip_repeated_acks: true,
+            runs_ahead_of_storage,
             ..Config::default()
         };
-        let mut follower = RawNode::new(config, storage).expect("a valid configuration");
-        let from_leader = |kind: MessageType, index, commit, entries| Message {
+        RawNode::new(config, storage).expect("a valid configuration")
+    }
+
+    fn append(index: u64, commit: u64, entries: Vec<Entry>) -> Message {
+        Message {
             log_term: Term(1),
-            index,
-            commit,
+            index: LogIndex(index),
+            commit: LogIndex(commit),
             entries,
-            ..fixtures::message(kind, MemberId(1), MemberId(2), Term(1))
-        };
+            ..fixtures::message(MessageType::MsgApp, MemberId(1), MemberId(2), Term(1))
+        }
+    }
+
+    fn heartbeat(commit: u64) -> Message {
+        Message {
+            commit: LogIndex(commit),
+            ..fixtures::message(MessageType::MsgHeartbeat, MemberId(1), MemberId(2), Term(1))
+        }
+    }
+
+    /// The messages that the follower sends because of this one, also those to its own log.
+    fn step(follower: &mut RawNode<MemStorage>, message: Message) -> Vec<Message> {
+        follower.step(message).expect("a valid message");
+        follower.ready().messages
+    }
+
+    fn acknowledges(sent: &[Message]) -> bool {
+        let mut all = sent.iter().flat_map(|message| &message.responses);
+        all.any(|message| message.msg_type == MessageType::MsgAppResp as i32)
+    }
+
+    #[test]
+    fn an_empty_append_is_acknowledged_once_between_heartbeats() {
+        let mut follower = follower(false);
         let entry = fixtures::entry(LogIndex(2), Term(1), "");
-        let append =
-            |index, commit, entries| from_leader(MessageType::MsgApp, index, commit, entries);
-        let heartbeat = || {
-            from_leader(
-                MessageType::MsgHeartbeat,
-                LogIndex::ZERO,
-                LogIndex(2),
-                Vec::new(),
-            )
+        let mut acknowledges = |message| acknowledges(&step(&mut follower, message));
+        assert!(acknowledges(append(1, 1, vec![entry])));
+        assert!(!acknowledges(append(2, 2, Vec::new())));
+        assert!(!acknowledges(heartbeat(2)));
+        assert!(acknowledges(append(2, 2, Vec::new())));
+        assert!(!acknowledges(append(2, 2, Vec::new())));
+    }
+
+    #[test]
+    fn a_lost_acknowledgement_is_followed_by_a_receipt_and_by_its_repetition() {
+        let mut follower = follower(true);
+        let entry = fixtures::entry(LogIndex(2), Term(1), "");
+        let receipt = |sent: Vec<Message>| {
+            let mut all = sent.into_iter();
+            let response = all.find(|sent| sent.msg_type == MessageType::MsgHeartbeatResp as i32);
+            response.map(|response| response.commit)
         };
-        let mut acknowledges = |message| {
-            follower.step(message).expect("a valid message");
-            let sent = follower.ready().messages;
-            let mut all = sent.iter().flat_map(|message| &message.responses);
-            all.any(|message| message.msg_type == MessageType::MsgAppResp as i32)
-        };
-        assert!(acknowledges(append(LogIndex(1), LogIndex(1), vec![entry])));
-        assert!(!acknowledges(append(LogIndex(2), LogIndex(2), Vec::new())));
-        assert!(!acknowledges(heartbeat()));
-        assert!(acknowledges(append(LogIndex(2), LogIndex(2), Vec::new())));
-        assert!(!acknowledges(append(LogIndex(2), LogIndex(2), Vec::new())));
+        let to_log = step(&mut follower, append(1, 1, vec![entry.clone()]));
+
+        // The acknowledgement waits for the disk, so the follower does not repeat it.
+        assert_eq!(
+            receipt(step(&mut follower, heartbeat(1))),
+            Some(LogIndex(2))
+        );
+        assert!(!acknowledges(&step(
+            &mut follower,
+            append(2, 1, Vec::new())
+        )));
+
+        // The disk has stored the entry, and the network loses the acknowledgement.
+        follower
+            .storage_mut()
+            .append(&[entry])
+            .expect("the next entry");
+        let responses = to_log.into_iter().flat_map(|message| message.responses);
+        for response in responses.filter(|response| response.to == MemberId(2)) {
+            step(&mut follower, response);
+        }
+        assert_eq!(
+            receipt(step(&mut follower, heartbeat(1))),
+            Some(LogIndex(2))
+        );
+        assert!(acknowledges(&step(&mut follower, append(2, 1, Vec::new()))));
     }
 }

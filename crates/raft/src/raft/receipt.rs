@@ -22,7 +22,8 @@ impl<S: Storage> Raft<S> {
             && !injected_bug!("rejection-waits-for-disk")
     }
 
-    /// The receipt of this follower, or 0 if its acknowledgements say as much.
+    /// The receipt of this follower, or 0 while it stores a snapshot. It covers stored entries too: their acknowledgement may be lost,
+    /// and its repetition waits for the disk.
     pub(super) fn receipt(&self) -> LogIndex {
         let last = self.log.last_entry_id();
         // Only the leader makes entries of this term, and it has every committed one.
@@ -30,8 +31,7 @@ impl<S: Storage> Raft<S> {
             true => last.index,
             false => self.log.committed,
         };
-        let is_news = received >= self.log.unstable.offset && !self.log.has_snapshot();
-        match self.cfg.runs_ahead_of_storage && is_news {
+        match self.cfg.runs_ahead_of_storage && !self.log.has_snapshot() {
             true => received,
             false => LogIndex::ZERO,
         }
