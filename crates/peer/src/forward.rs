@@ -48,67 +48,57 @@ pub(crate) async fn send(peer: Arc<Peer>, request: Forward) -> Result<HttpReply,
     // The exchange has its own task, so that a caller that leaves does not break the connection.
     let own = Arc::clone(&peer);
     peer.spawn(async move {
-        let limit = request.timeout;
-        let url = request.path.clone();
-        let ended = tokio::time::timeout(limit, exchange(&own, request)).await;
+        let outcome = attempt(&own, request).await;
         drop(turn);
-        let _caller_left = sender.send(ended.unwrap_or(Err(FetchError::Timeout { url, limit })));
+        let _caller_left = sender.send(outcome);
     });
     let stopped = |_| FetchError::Dial(io::Error::other("the transport to the member has stopped"));
     reply.await.map_err(stopped)?
 }
 
-/// Tries the address of an open stream, which needs no lookup, and a listed URL. A stream outlives an update of the member's URLs, so
-/// its address comes first only while its URL is listed.
-async fn exchange(peer: &Peer, request: Forward) -> Result<HttpReply, FetchError> {
-    let route = peer.pools.route();
-    let is_outdated = route.as_ref().is_some_and(|url| !peer.picker.lists(url));
-    let mut urls = [route, peer.picker.pick()];
-    if is_outdated {
-        urls.reverse();
-    }
-    let text = "the member has no peer URL that can be used";
-    let mut outcome = Err(FetchError::Url(text.to_owned()));
-    for url in urls.into_iter().flatten() {
-        outcome = attempt(peer, &request, Arc::clone(&url)).await;
-        if !has_missed_member(&outcome) {
-            break;
-        }
-        peer.picker.unreachable(&url);
+/// Chooses where a new connection goes: to the address of an open stream, or else to a listed URL. After a failure at one of them,
+/// the caller's repetition goes to the other.
+async fn attempt(peer: &Peer, request: Forward) -> Result<HttpReply, FetchError> {
+    let Some(target) = peer.pools.route().or_else(|| peer.picker.pick()) else {
+        let text = "the member has no peer URL that can be used";
+        return Err(FetchError::Url(text.to_owned()));
+    };
+    let (limit, url) = (request.timeout, request.path.clone());
+    let ended = tokio::time::timeout(limit, exchange(peer, request, &target)).await;
+    let outcome = ended.unwrap_or(Err(FetchError::Timeout { url, limit }));
+    if !has_reached_member(&outcome) {
+        peer.picker.unreachable(&target);
+        peer.pools.note_failure(target);
     }
     outcome
 }
 
-/// Whether no connection was made, or a member that never leads this cluster has refused the request. Nobody has executed it then.
-fn has_missed_member(outcome: &Result<HttpReply, FetchError>) -> bool {
-    match outcome {
-        Ok(reply) => reply.status == StatusCode::MISDIRECTED_REQUEST,
-        // A connection that has closed during the request is reported in this variant too.
-        Err(FetchError::Dial(error)) => error.kind() != io::ErrorKind::UnexpectedEof,
-        Err(_) => false,
-    }
+/// A member of another cluster and a witness answer with 421.
+fn has_reached_member(outcome: &Result<HttpReply, FetchError>) -> bool {
+    (outcome.as_ref()).is_ok_and(|reply| reply.status != StatusCode::MISDIRECTED_REQUEST)
 }
 
-/// Sends the request on an idle connection, or on a new one to `url`.
-async fn attempt(
+/// Sends the request on an idle connection, or on a new one to `target`.
+async fn exchange(
     peer: &Peer,
-    request: &Forward,
-    url: Arc<PeerUrl>,
+    request: Forward,
+    target: &Arc<PeerUrl>,
 ) -> Result<HttpReply, FetchError> {
-    let (mut conn, url) = match peer.pools.take(request.purpose).await {
+    let is_current = |url: &PeerUrl| peer.picker.lists(url) || peer.pools.has_stream_to(url);
+    let (mut conn, url) = match peer.pools.take(request.purpose, is_current).await {
         Taken::Idle(conn, url) => (*conn, url),
-        Taken::MayOpen(_permit) => (open(peer, &url).await?, url),
+        Taken::MayOpen(_permit) => (open(peer, target).await?, Arc::clone(target)),
     };
     let mut post = Request::builder()
         .method(Method::POST)
-        .uri(&request.path)
+        .uri(request.path)
         .header(HOST, url.authority())
         .header(CLUSTER_ID, peer.core.headers.cluster())
         .header(CONTENT_TYPE, "application/protobuf")
-        .body(full_body(request.body.clone()))?;
-    (post.headers_mut()).extend(request.token.clone().map(|token| (AUTHORIZATION, token)));
+        .body(full_body(request.body))?;
+    (post.headers_mut()).extend(request.token.map(|token| (AUTHORIZATION, token)));
     let outcome = conn.fetch(post, request.reply_bytes_max).await;
-    if outcome.is_ok() && !has_missed_member(&outcome) {
+    if has_reached_member(&outcome) {
         peer.pools.put_back(request.purpose, conn, url);
     }
     outcome

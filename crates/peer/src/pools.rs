@@ -1,7 +1,7 @@
 //! The connections to a member that stay open for forwarded requests.
 //!
 //! These requests must work whenever raft does. While a stream from the member is open, a new connection therefore goes to the
-//! address of that stream, without a name lookup.
+//! address of that stream, without a name lookup, unless the last failure was there.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -39,6 +39,8 @@ pub(crate) struct Pools {
     idle_max: Duration,
     /// The URL and the address of each stream from the member that is open.
     routes: Mutex<Vec<Arc<PeerUrl>>>,
+    /// The route or the listed URL at which a request has failed last.
+    failed: Mutex<Option<Arc<PeerUrl>>>,
 }
 
 struct Pool {
@@ -91,6 +93,7 @@ impl Pools {
             others: pool(POOL_DIVISOR),
             idle_max: config.read_timeout * 4 / 5,
             routes: Mutex::default(),
+            failed: Mutex::default(),
         }
     }
 
@@ -103,9 +106,20 @@ impl Pools {
         RouteGuard(self, route)
     }
 
-    /// The URL and the address of an open stream.
+    /// The URL and the address of an open stream, unless the last failure was there. A stream can outlive the listener that took it.
     pub(crate) fn route(&self) -> Option<Arc<PeerUrl>> {
-        self.routes.lock().last().cloned()
+        let route = self.routes.lock().last().cloned()?;
+        let has_failed = (self.failed.lock().as_ref()).is_some_and(|it| Arc::ptr_eq(it, &route));
+        (!has_failed).then_some(route)
+    }
+
+    pub(crate) fn note_failure(&self, target: Arc<PeerUrl>) {
+        *self.failed.lock() = Some(target);
+    }
+
+    /// Whether an open stream has this URL. A stream outlives an update of the member's URLs.
+    pub(crate) fn has_stream_to(&self, url: &PeerUrl) -> bool {
+        (self.routes.lock().iter()).any(|route| route.has_same_text(url))
     }
 
     /// Waits for the right to use one connection.
@@ -116,8 +130,12 @@ impl Pools {
             .ok()
     }
 
-    /// Waits until a connection is idle or may be opened. The caller must have its turn.
-    pub(crate) async fn take(&self, purpose: Purpose) -> Taken<'_> {
+    /// Waits until a connection is idle or may be opened, and closes those whose URL is outdated. The caller must have its turn.
+    pub(crate) async fn take(
+        &self,
+        purpose: Purpose,
+        is_current: impl Fn(&PeerUrl) -> bool,
+    ) -> Taken<'_> {
         let pool = self.pool(purpose);
         loop {
             let idle = pool.idle.lock().pop();
@@ -129,6 +147,7 @@ impl Pools {
                 }
             };
             if used.elapsed() < self.idle_max
+                && is_current(&url)
                 && let Some(conn) = conn.ready().await
             {
                 return Taken::Idle(Box::new(conn), url);

@@ -112,6 +112,11 @@ impl PeerUrl {
     pub fn authority(&self) -> &str {
         &self.authority
     }
+
+    /// Whether two URLs are equal, apart from the address that their host stands for.
+    pub(crate) fn has_same_text(&self, other: &PeerUrl) -> bool {
+        self.text == other.text
+    }
 }
 
 impl fmt::Display for PeerUrl {
@@ -156,7 +161,7 @@ impl UrlPicker {
 
     /// Whether this is one of the URLs, with or without an address.
     pub(crate) fn lists(&self, url: &PeerUrl) -> bool {
-        self.state.lock().0.iter().any(|it| it.text == url.text)
+        self.state.lock().0.iter().any(|it| it.has_same_text(url))
     }
 
     /// Switches to the next URL if `url` is still selected, so that concurrent failures switch only once.

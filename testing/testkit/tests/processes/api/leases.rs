@@ -227,26 +227,59 @@ async fn another_cluster_at_the_peer_url_of_the_leader_answers_no_renewal() {
     assert!(matches!(renewed, Ok(600) | Err(_)), "{renewed:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn renewals_reach_the_new_peer_url_of_a_leader_whose_streams_stay_at_the_old_one() {
-    let _turn = beside_others().await;
+/// Three members behind relays, the index of their leader, and its ID. The lease 1 lasts for 600 s.
+async fn relayed_cluster_with_a_lease() -> (Cluster, usize, u64) {
     let builder = Cluster::builder().members(3).relayed(Duration::ZERO);
     let cluster = builder.start().await;
     let leader = cluster.leader().await;
-    let (at_leader, follower) = (cluster.client(leader), cluster.client((leader + 1) % 3));
-    let header = grant(&at_leader, 1, 600).await.header.expect("a header");
-    let flags = cluster.member(leader).command(ServerKind::Ferrite);
+    let header = grant(&cluster.client(leader), 1, 600).await.header;
+    (cluster, leader, header.expect("a header").member_id)
+}
+
+/// The peer URL at which a member listens behind its relay.
+fn url_without_relay(cluster: &Cluster, index: usize) -> String {
+    let flags = cluster.member(index).command(ServerKind::Ferrite);
     let mut flags = flags.iter().flat_map(|flag| flag.split('='));
     flags.find(|it| *it == "--listen-peer-urls");
-    let without_relay = pb::MemberUpdateRequest {
-        id: header.member_id,
-        peer_urls: vec![flags.next().expect("a URL").to_owned()],
-    };
-    let updated = follower.cluster().member_update(without_relay).await;
+    flags.next().expect("a URL").to_owned()
+}
+
+async fn set_peer_url(client: &Client, id: u64, url: &str) {
+    let peer_urls = vec![url.to_owned()];
+    let request = pb::MemberUpdateRequest { id, peer_urls };
+    let updated = client.cluster().member_update(request).await;
     updated.expect("the update succeeds");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn renewals_reach_the_new_peer_url_of_a_leader_whose_streams_stay_at_the_old_one() {
+    let _turn = beside_others().await;
+    let (cluster, leader, id) = relayed_cluster_with_a_lease().await;
+    let follower = cluster.client((leader + 1) % 3);
+    set_peer_url(&follower, id, &url_without_relay(&cluster, leader)).await;
     // The old address keeps its streams, and takes renewals without answering them.
     cluster.relays().lose_responses_to(b"/leases");
-    assert_eq!(renew(&follower, 1).await.expect("a renewal"), 600);
+    wait_until("a renewal succeeds", async || {
+        matches!(renew(&follower, 1).await, Ok(600))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_peer_url_of_the_leader_is_a_last_resort_and_is_left_when_it_is_corrected() {
+    let _turn = beside_others().await;
+    let (cluster, leader, id) = relayed_cluster_with_a_lease().await;
+    let [first, second] = [1, 2].map(|step| cluster.client((leader + step) % 3));
+    // The client port answers a forwarded renewal with 404, which means that the lease does not exist.
+    set_peer_url(&first, id, cluster.member(leader).endpoint()).await;
+    assert_eq!(renew(&first, 1).await.expect("a renewal"), 600);
+
+    // The second follower cannot connect to the address of its stream, and so it connects to the wrong URL.
+    get(&second, "key").await;
+    cluster.relays().refuse(leader);
+    let _wrong_answer = renew(&second, 1).await;
+    set_peer_url(&second, id, &url_without_relay(&cluster, leader)).await;
+    assert_eq!(renew(&second, 1).await.expect("a renewal"), 600);
 }
 
 #[tokio::test(flavor = "multi_thread")]
