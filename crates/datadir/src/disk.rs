@@ -243,7 +243,7 @@ impl Disk {
     /// # Errors
     /// As for [`Disk::rename`].
     pub fn keep_damaged(&self, files: &DatabaseFiles) -> io::Result<()> {
-        match self.rename(&files.database, &files.damaged_database()) {
+        match self.rename(&files.database, &files.damaged_database(self)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             renamed => renamed,
         }
@@ -255,9 +255,10 @@ impl Disk {
     /// # Errors
     /// As for [`Disk::rename`].
     pub fn install_fetched(&self, files: &DatabaseFiles) -> io::Result<()> {
-        self.rename(&files.fetched_database(), &files.replacement_database())?;
+        let replacement = files.replacement_database(self);
+        self.rename(&files.fetched_database(), &replacement)?;
         self.keep_damaged(files)?;
-        self.rename(&files.replacement_database(), &files.database)?;
+        self.rename(&replacement, &files.database)?;
         // Without it, the index file is built again.
         let _absent = self.fs.rename(&files.fetched_index(), &files.index());
         Ok(())
@@ -276,6 +277,16 @@ impl Disk {
     pub fn shares_space(&self, one: &Path, other: &Path) -> bool {
         let device = |path| Some(rustix::fs::stat(nearest_existing(path)).ok()?.st_dev);
         self.real.is_none() || device(one) == device(other)
+    }
+
+    /// Whether a file can be renamed from one of these directories to the other.
+    pub(crate) fn shares_mount(&self, one: &Path, other: &Path) -> bool {
+        // A bind mount has the device of its source. Linux compares the mounts of a rename before it looks for the file.
+        let is_refused = || {
+            std::fs::rename(one.join("no-such-file"), other.join("no-such-file"))
+                .is_err_and(|error| error.kind() == io::ErrorKind::CrossesDevices)
+        };
+        self.real.is_none() || (self.shares_space(one, other) && !is_refused())
     }
 
     /// The size of a segment of the log, in bytes.

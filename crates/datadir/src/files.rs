@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::disk::Disk;
+
 /// The end of the name of a file that a repair or a rejoin has replaced, and keeps for a while.
 pub const DAMAGED_SUFFIX: &str = ".damaged";
 /// The file in the member's directory which records that `--force-new-cluster` was executed.
@@ -55,8 +57,8 @@ impl DatabaseFiles {
     }
 
     /// A fetched database that is complete, while the damaged one is renamed.
-    pub fn replacement_database(&self) -> PathBuf {
-        self.member_dir.join("db.replacement")
+    pub fn replacement_database(&self, disk: &Disk) -> PathBuf {
+        self.renamed_database(disk, "db.replacement")
     }
 
     /// The marker that names a damaged page.
@@ -65,7 +67,16 @@ impl DatabaseFiles {
     }
 
     /// The database that a repair has replaced.
-    pub fn damaged_database(&self) -> PathBuf {
-        self.member_dir.join(format!("db{DAMAGED_SUFFIX}"))
+    pub fn damaged_database(&self, disk: &Disk) -> PathBuf {
+        self.renamed_database(disk, &format!("db{DAMAGED_SUFFIX}"))
+    }
+
+    /// etcd warns of unknown files in the directory of the database. They lie there only if it is a mount of its own, which no rename leaves.
+    fn renamed_database(&self, disk: &Disk, name: &str) -> PathBuf {
+        let snap_dir = self.member_dir.join("snap");
+        match disk.shares_mount(&snap_dir, &self.member_dir) {
+            true => self.member_dir.join(name),
+            false => snap_dir.join(name),
+        }
     }
 }

@@ -260,10 +260,18 @@ impl World {
     }
 
     pub(crate) fn has_database(&self, member_index: usize) -> bool {
-        let Member { disk, config, .. } = &self.members[member_index];
-        [config.database(), config.files().replacement_database()]
-            .iter()
-            .any(|path| disk.content(path).is_some())
+        let Member {
+            disk,
+            faulty_disk,
+            config,
+            ..
+        } = &self.members[member_index];
+        [
+            config.database(),
+            config.files().replacement_database(faulty_disk),
+        ]
+        .iter()
+        .any(|path| disk.content(path).is_some())
     }
 
     fn waits_for(&self, member_index: usize, text: &str) -> bool {

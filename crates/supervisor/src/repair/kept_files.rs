@@ -7,7 +7,7 @@ use ferrite_node::Config;
 
 /// Removes those whose time is over or whose space is needed. Call it only while the member is healthy.
 pub(super) fn remove_expired(disk: &Disk, config: &Config, database_bytes: u64) {
-    for dir in [config.member_dir(), config.wal_dir()] {
+    for dir in [config.member_dir(), config.snap_dir(), config.wal_dir()] {
         let names = disk.fs().list(&dir).unwrap_or_default();
         for name in names.iter().filter(|name| name.ends_with(DAMAGED_SUFFIX)) {
             let path = dir.join(name);

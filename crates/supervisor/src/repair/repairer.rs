@@ -99,7 +99,7 @@ impl Repairer {
                 fetch::discard(around.disk, around.config);
                 (around.order)(Order::Release);
                 if outcome.is_ok() {
-                    report_replacement(around.config);
+                    report_replacement(around.disk, around.config);
                 }
                 // `member` may be older than the installation, so the next attempt judges the result.
                 self.pause(around, outcome.err().map(rules::failed));
@@ -267,7 +267,7 @@ fn report_damage(member: &Running, around: &Surroundings<'_>, damage: &[Damage],
 }
 
 /// Publishes that another member's database is installed.
-pub(super) fn report_replacement(config: &Config) {
+pub(super) fn report_replacement(disk: &Disk, config: &Config) {
     set_to_now(&config.metrics.repaired_at);
-    tracing::info!("kept-as" = %config.files().damaged_database().display(), "repaired the database with that of another member");
+    tracing::info!("kept-as" = %config.files().damaged_database(disk).display(), "repaired the database with that of another member");
 }

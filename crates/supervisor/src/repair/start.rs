@@ -42,7 +42,7 @@ pub fn at_start(
     donors: &dyn Donors,
 ) -> Result<AtStart, StartError> {
     let (files, dir) = (config.files(), config.wal_dir());
-    let replacement = files.replacement_database();
+    let replacement = files.replacement_database(disk);
     let exists = |path| disk.exists(path).map_err(io("open", path));
     if !exists(&files.database)? && exists(&replacement)? {
         // A crash has interrupted `Disk::install_fetched`.
@@ -72,7 +72,7 @@ pub fn at_start(
     extend_log(disk, config, &record, &message)?;
     disk.install_fetched(&files)
         .map_err(io("rename over the database", &files.fetched_database()))?;
-    report_replacement(config);
+    report_replacement(disk, config);
     Ok(AtStart::Repaired)
 }
 

@@ -56,10 +56,8 @@ async fn watch_directories(node: Node) {
 pub async fn run(supervisor: Supervisor, node: Node) {
     tokio::spawn(watch_directories(node.clone()));
     // The member has started with its own database, so a crash has interrupted the installation of this one.
-    let _absent = node
-        .disk()
-        .fs()
-        .remove_file(&node.config().files().replacement_database());
+    let replacement = node.config().files().replacement_database(node.disk());
+    let _absent = node.disk().fs().remove_file(&replacement);
     let (origin, mut handover) = (Instant::now(), Handover::default());
     let mut transfers = ferrite_lifecycle::repair::FailedTransfers::default();
     let mut thread = None::<JoinHandle<()>>;

@@ -90,6 +90,34 @@ async fn a_member_with_a_damaged_or_an_older_log_rejoins_and_keeps_the_old_files
 }
 
 #[tokio::test]
+async fn a_member_whose_database_is_on_another_file_system_repairs_itself_and_rejoins() {
+    let _shared = beside_others().await;
+    let builder = Cluster::builder().members(3);
+    let cluster = filled_cluster(builder.election_ms(crate::STABLE_ELECTION_MS)).await;
+    cluster.move_leader(0).await;
+    let (member, lost) = (cluster.member(1), id_of(&cluster, 0, 1).await);
+    member.terminate().await;
+    let volume = tempfile::tempdir_in("/dev/shm").expect("a directory");
+    let (snap, moved) = (
+        member.data_dir().join("member/snap"),
+        volume.path().join("snap"),
+    );
+    DirSnapshot::copy(&snap, &moved);
+    std::fs::remove_dir_all(&snap).expect("the directory");
+    std::os::unix::fs::symlink(&moved, &snap).expect("a link");
+
+    std::fs::remove_file(moved.join("db")).expect("the database");
+    member.start();
+    serves_all(&cluster, 1).await;
+
+    member.kill9();
+    damage_value(&segment(member), 20);
+    member.start();
+    votes_again(&cluster, 1, lost).await;
+    assert!(moved.join("db.damaged").exists());
+}
+
+#[tokio::test]
 async fn a_rejoin_survives_kills_of_the_member() {
     let _shared = beside_others().await;
     let mut random = Random::announced("a_rejoin_survives_kills_of_the_member");
