@@ -585,14 +585,16 @@ fn a_new_leader_holds_a_change_of_the_voters_until_their_quorum_has_answered() {
 
 /// A rejoin removes the old ID of a member, and must complete beside one bad disk.
 #[test]
-fn a_voter_is_removed_beside_a_stalled_database() {
-    let mut stage = Led::new(3).stage;
-    let (kind, last_index) = (MessageType::MsgHeartbeatResp, stage.leadership().last_index);
-    let mut stalled = fixtures::message(kind, MemberId(2), MemberId(1), Term(1));
-    stalled.reject = true;
-    stage.step([Input::Peer(stalled), tick()]);
-    stage.step([Input::ProposeConfChange(removal_of(MemberId(3)))]);
-    assert!(stage.leadership().last_index > last_index);
+fn beside_a_stalled_database_a_follower_is_removed_and_the_leader_is_not() {
+    for (removed, is_appended) in [(MemberId(3), true), (MemberId(1), false)] {
+        let mut stage = Led::new(3).stage;
+        let (kind, last_index) = (MessageType::MsgHeartbeatResp, stage.leadership().last_index);
+        let mut stalled = fixtures::message(kind, MemberId(2), MemberId(1), Term(1));
+        stalled.reject = true;
+        stage.step([Input::Peer(stalled), tick()]);
+        stage.step([Input::ProposeConfChange(removal_of(removed))]);
+        assert_eq!(stage.leadership().last_index > last_index, is_appended);
+    }
 }
 
 #[test]

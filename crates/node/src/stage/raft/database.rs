@@ -55,13 +55,18 @@ impl<R> RaftStage<R> {
         2 * self.databases.wait_ticks >= self.params.election_ticks
     }
 
+    /// For a leader: whether the next entry waits for the database of a follower.
+    pub(super) fn has_waiting_database(&self, id: MemberId) -> bool {
+        self.databases.waiting.contains(&id)
+    }
+
     /// For a leader: whether a voter stores and applies entries.
     pub(super) fn is_sound(&self, id: MemberId) -> bool {
         match self.report_of(id) {
             _ if id == self.params.id => !self.waits_for_database() && !self.is_disk_stalled(),
             Some(report) => {
                 report.write_ticks < self.params.election_ticks
-                    && !self.databases.waiting.contains(&id)
+                    && !self.has_waiting_database(id)
                     && self.raw.progress().any(|(of, it)| {
                         of == id && Some(&it.matched) >= self.databases.commits.front()
                     })

@@ -105,7 +105,8 @@ impl<R> RaftStage<R> {
 
     /// Whether the voters after a change are a quorum only with one that lacks this entry.
     ///
-    /// Only logs count. A member with a stalled database goes on storing entries while the quorum needs it.
+    /// A member with a stalled database goes on storing entries while the quorum needs it. But it cannot apply the change, and so it
+    /// cannot stand in the election that follows the leader's own removal.
     fn lacks_new_quorum(&self, change: &ConfChange, committed: LogIndex) -> bool {
         // Raft drops a change during a transfer.
         if !self.params.strict_reconfig_check || !self.raw.is_leader() || self.is_transferring() {
@@ -117,10 +118,12 @@ impl<R> RaftStage<R> {
             Ok(ConfChangeType::ConfChangeRemoveNode) => voters.remove(&change.node_id),
             _ => false,
         };
+        let needs_election = !voters.contains(&self.params.id);
+        let would_block_election = |id| needs_election && self.has_waiting_database(id);
         // A voter that is added has no progress, and is in neither group. So a cluster can grow from one voter.
         let (current, lagging): (Vec<_>, Vec<_>) = (self.raw.progress())
             .filter(|(id, _)| voters.contains(id))
-            .partition(|(_, it)| it.matched >= committed);
+            .partition(|(id, it)| it.matched >= committed && !would_block_election(*id));
         changes_voters && !lagging.is_empty() && current.len() <= voters.len() / 2
     }
 }
