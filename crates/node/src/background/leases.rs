@@ -1,8 +1,9 @@
 //! Revokes expired leases, and checkpoints the remaining TTL of long ones.
 //!
 //! A revocation is valid only in the term in which the leader found the lease expired. It is proposed only after a quorum has
-//! confirmed the leader.
+//! confirmed the leader. An entry cannot be lost while its leader stays in office, so a lease has one revocation at a time.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,7 @@ use ferrite_proto::Term;
 use ferrite_proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpointRequest, LeaseRevokeRequest,
 };
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use crate::state::leader_check::LeaderCheck;
@@ -22,6 +24,9 @@ pub const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 const REVOKES_MAX: usize = 16;
 /// Most log entries with lease checkpoints that one check writes.
 const CHECKPOINT_BATCHES_MAX: usize = 500;
+
+/// The leases whose revocation has no outcome, each with the term of its expiry.
+type Revoking = Arc<Mutex<HashSet<(Term, i64)>>>;
 
 /// Revokes expired leases while this member leads. Returns when the node stops.
 pub async fn run_expiry(node: Node) {
@@ -39,7 +44,7 @@ async fn run(node: &Node) {
     let mut not_before = Instant::now();
     // A check does not wait for the revocations of earlier ones, or slow commits would limit the rate of expiries. They also go on
     // after a change of the leader: the next one may commit them, and only this member knows that they are expiries.
-    let mut rounds = JoinSet::new();
+    let (mut rounds, revoking) = (JoinSet::new(), Revoking::default());
     loop {
         leader.mark_unchanged();
         leases.demote_if_deposed();
@@ -52,7 +57,7 @@ async fn run(node: &Node) {
         not_before = Instant::now() + EXPIRY_INTERVAL;
         while rounds.try_join_next().is_some() {}
         tokio::select! {
-            () = revoke_and_checkpoint(node, &mut rounds) => {}
+            () = revoke_and_checkpoint(node, &mut rounds, &revoking) => {}
             _ = leader.changed() => {}
         }
     }
@@ -66,7 +71,7 @@ async fn sleep_until(due: Option<Instant>) {
 }
 
 /// Begins to revoke some of the expired leases, and checkpoints the remaining TTL of others.
-async fn revoke_and_checkpoint(node: &Node, rounds: &mut JoinSet<()>) {
+async fn revoke_and_checkpoint(node: &Node, rounds: &mut JoinSet<()>, revoking: &Revoking) {
     let leases = node.leases();
     let check = LeaderCheck::for_expiry(leases.primary_term());
     if check == LeaderCheck::Refused {
@@ -81,23 +86,30 @@ async fn revoke_and_checkpoint(node: &Node, rounds: &mut JoinSet<()>) {
         return;
     };
     let now = Instant::now();
-    let expired = leases.take_expired(now, now + node.config().request_timeout());
-    rounds.spawn(revoke_all(node.clone(), term, expired));
+    let mut expired = leases.take_expired(now, now + node.config().request_timeout());
+    expired.retain(|id| revoking.lock().insert((term, *id)));
+    rounds.spawn(revoke_all(
+        node.clone(),
+        term,
+        expired,
+        Arc::clone(revoking),
+    ));
     propose_checkpoints(node, term).await;
 }
 
-async fn revoke_all(node: Node, term: Term, expired: Vec<i64>) {
+async fn revoke_all(node: Node, term: Term, expired: Vec<i64>, revoking: Revoking) {
     let mut under_way = JoinSet::new();
     for id in expired {
         if under_way.len() >= REVOKES_MAX {
             under_way.join_next().await;
         }
-        if !node.leases().leads_in(Some(term)) {
-            break;
-        }
-        let node = node.clone();
-        node.metrics().lease_expired.inc();
-        under_way.spawn(async move { revoke(&node, term, id).await });
+        let (node, revoking) = (node.clone(), Arc::clone(&revoking));
+        under_way.spawn(async move {
+            if node.leases().leads_in(Some(term)) {
+                revoke(&node, term, id).await;
+            }
+            revoking.lock().remove(&(term, id));
+        });
     }
     while under_way.join_next().await.is_some() {}
 }
@@ -113,7 +125,8 @@ async fn propose_checkpoints(node: &Node, term: Term) {
                 lease_checkpoint: Some(LeaseCheckpointRequest { checkpoints }),
                 ..InternalRaftRequest::default()
             };
-            if let Err(error) = node.propose_for_leases(term, request, basis).await {
+            let timeout = Some(node.config().request_timeout());
+            if let Err(error) = node.propose_for_leases(term, request, basis, timeout).await {
                 tracing::warn!(error = %error, "failed to checkpoint leases");
                 return;
             }
@@ -136,11 +149,14 @@ async fn revoke(node: &Node, term: Term, id: i64) {
     let Some(basis) = node.leases().expiry_basis(id, Instant::now()) else {
         return;
     };
+    node.metrics().lease_expired.inc();
     let observer = node.expiry_observer();
-    match node
-        .propose_for_leases(term, revoke_request(id), basis)
-        .await
-    {
+    let outcome = tokio::select! {
+        biased;
+        outcome = node.propose_for_leases(term, revoke_request(id), basis, None) => outcome,
+        () = time_out_after_term(node, term) => Err(Error::Timeout),
+    };
+    match outcome {
         Ok(Response::LeaseRevoke(response, keys)) => {
             if let Some(observer) = observer {
                 observer(id, keys, Ok(response.header.unwrap_or_default().revision));
@@ -154,6 +170,16 @@ async fn revoke(node: &Node, term: Term, id: i64) {
             if let Some(observer) = observer.filter(|_| !is_refused) {
                 observer(id, node.leases().keys(id).unwrap_or_default(), Err(&error));
             }
+        }
+    }
+}
+
+/// Waits for the request timeout, and again as long as this member leads in `term`.
+async fn time_out_after_term(node: &Node, term: Term) {
+    loop {
+        tokio::time::sleep(node.config().request_timeout()).await;
+        if !node.leases().leads_in(Some(term)) {
+            return;
         }
     }
 }

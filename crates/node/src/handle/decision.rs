@@ -3,6 +3,8 @@
 //! Such a request is right only for the state that the leader saw. It is therefore proposed in the leader's term or not at
 //! all: a later leader decides again, from its own state.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ferrite_apply::{AuthView, ROOT, operation};
 use ferrite_proto::Term;
@@ -58,7 +60,8 @@ impl Node {
         term: Term,
         request: InternalRaftRequest,
     ) -> ProposalResult {
-        self.propose_for_leases(term, request, LeaseBasis::default())
+        let timeout = Some(self.0.config.request_timeout());
+        self.propose_for_leases(term, request, LeaseBasis::default(), timeout)
             .await
     }
 
@@ -68,6 +71,7 @@ impl Node {
         term: Term,
         mut request: InternalRaftRequest,
         leases: LeaseBasis,
+        timeout: Option<Duration>,
     ) -> ProposalResult {
         let id = self.next_id();
         request.header = Some(internal_request_header(id, self.auth()));
@@ -76,13 +80,12 @@ impl Node {
             data: Bytes::from(request.encode_to_vec()),
         };
         let asked = RequestMetricGuard::new(self, operation(&request));
-        let timeout = self.0.config.request_timeout();
         let input = Input::ProposeInTerm {
             term,
             proposal,
             leases,
         };
-        let outcome = self.wait_for(id, input, Some(timeout)).await;
+        let outcome = self.wait_for(id, input, timeout).await;
         asked.answered(&outcome);
         outcome
     }

@@ -1,5 +1,6 @@
 //! Renews leases. Followers hold no deadlines, and forward renewals to the leader.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -20,6 +21,7 @@ use tokio::task::JoinSet;
 
 use super::Node;
 use super::forward::Attempts;
+use crate::background::leases::EXPIRY_INTERVAL;
 use crate::channel::failpoint::failpoint_in_call;
 use crate::error::Error;
 use crate::state::leader_check::LeaderCheck;
@@ -247,13 +249,34 @@ impl Node {
         let mut waits = self.try_renewals(renewals, first).await?;
         if waits.needs_read && may_wait {
             // Boxed, so that the futures of all other renewals stay small.
-            match patience == Patience::Full && self.config().maintenance.fast_lease_keep_alive {
-                true => Box::pin(self.read_as_leader(self.linearizable())).await?,
-                false => Box::pin(self.read_as_leader(self.read_leases())).await?,
-            }
-            waits = Box::pin(self.try_renewals(renewals, Pass::AfterRead)).await?;
+            waits = Box::pin(self.renew_with_read(renewals, patience)).await?;
         }
         Ok(waits.expired)
+    }
+
+    /// Answers the open renewals after a linearizable read, and tries them meanwhile too. The read waits for all committed entries, and
+    /// a lease whose grant is among the first of them could expire before it ends.
+    async fn renew_with_read(
+        &self,
+        renewals: &mut [Renewal],
+        patience: Patience,
+    ) -> Result<Waits, Error> {
+        let mut read = pin!(self.read_as_leader(async {
+            match patience == Patience::Full && self.config().maintenance.fast_lease_keep_alive {
+                true => self.linearizable().await,
+                false => self.read_leases().await,
+            }
+        }));
+        loop {
+            if let Ok(outcome) = tokio::time::timeout(EXPIRY_INTERVAL, &mut read).await {
+                outcome?;
+                return self.try_renewals(renewals, Pass::AfterRead).await;
+            }
+            let waits = self.try_renewals(renewals, Pass::First).await?;
+            if !waits.needs_read {
+                return Ok(waits);
+            }
+        }
     }
 
     /// Answers the open renewals that need not wait for the apply stage. Every lease is extended before the first one waits.

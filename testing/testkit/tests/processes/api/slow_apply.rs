@@ -627,25 +627,45 @@ async fn a_forwarded_renewal_gets_its_answer_from_a_leader_that_stays_two_second
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs failpoints"]
-async fn leases_expire_while_their_leader_is_a_minute_behind() {
+async fn a_renewal_at_a_slow_leader_waits_for_the_grant_and_not_for_later_entries() {
+    let _turn = beside_others().await;
+    let (cluster, leader, follower) = three_members().await;
+    let (slow, quick) = (cluster.client(leader), cluster.client(follower));
+    before_entries(&cluster, leader, r#"sleep("1s")"#).await;
+    put(&quick, "k", "v").await;
+    calls::grant(&quick, 1, TTL).await;
+    // The leader needs longer for these than a request may take.
+    for _ in 0..30 {
+        put(&quick, "k", "v").await;
+    }
+    assert_eq!(renew(&slow, 1).await.ok(), Some(TTL));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn each_lease_expires_once_while_its_leader_is_a_minute_behind() {
     let _turn = beside_others().await;
     let (cluster, leader, follower) = three_members().await;
     let quick = cluster.client(follower);
     let leader_id = calls::status(&quick).await.leader;
-    // The second lease expires while the first revocation waits for the leader's apply stage.
-    for (id, ttl) in [(1, 8), (2, 10)] {
+    // The second lease expires while the first revocation waits for the leader's apply stage, and the third one over a request timeout later.
+    for (id, ttl) in [(1, 6), (2, 8), (3, 21)] {
         calls::grant(&cluster.client(leader), id, ttl).await;
     }
     before_entries(&cluster, leader, r#"sleep("1s")"#).await;
     for _ in 0..70 {
         put(&quick, "k", "v").await;
     }
-    wait_until("both leases have ended", async || {
+    let last_put = calls::status(&quick).await.raft_index;
+    wait_until("all leases have ended", async || {
         let listed = quick.lease().lease_leases(pb::LeaseLeasesRequest {}).await;
         listed.is_ok_and(|it| it.get_ref().leases.is_empty())
     })
     .await;
-    assert_eq!(calls::status(&quick).await.leader, leader_id);
+    let status = calls::status(&quick).await;
+    assert_eq!(status.leader, leader_id);
+    let revocations = status.raft_index - last_put;
+    assert!(revocations <= 3, "{revocations} entries for three leases");
 }
 
 #[tokio::test(flavor = "multi_thread")]
