@@ -20,8 +20,8 @@ use crate::{Error, Node};
 
 /// Interval between two checks for expired leases.
 pub const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Most revocations of one check that are in flight at once, as in etcd.
-const REVOKES_MAX: usize = 16;
+/// Most revocations that one check proposes at once. etcd has as many in flight.
+const GROUP_REVOCATIONS: usize = 16;
 /// Most log entries with lease checkpoints that one check writes.
 const CHECKPOINT_BATCHES_MAX: usize = 500;
 
@@ -97,21 +97,23 @@ async fn revoke_and_checkpoint(node: &Node, rounds: &mut JoinSet<()>, revoking: 
     propose_checkpoints(node, term).await;
 }
 
+/// Revokes in groups, so that the writes of clients get in between. At a slow leader, the next group follows after one interval.
 async fn revoke_all(node: Node, term: Term, expired: Vec<i64>, revoking: Revoking) {
     let mut under_way = JoinSet::new();
-    for id in expired {
-        if under_way.len() >= REVOKES_MAX {
-            under_way.join_next().await;
+    for group in expired.chunks(GROUP_REVOCATIONS) {
+        for &id in group {
+            let (node, revoking) = (node.clone(), Arc::clone(&revoking));
+            under_way.spawn(async move {
+                if node.leases().leads_in(Some(term)) {
+                    revoke(&node, term, id).await;
+                }
+                revoking.lock().remove(&(term, id));
+            });
         }
-        let (node, revoking) = (node.clone(), Arc::clone(&revoking));
-        under_way.spawn(async move {
-            if node.leases().leads_in(Some(term)) {
-                revoke(&node, term, id).await;
-            }
-            revoking.lock().remove(&(term, id));
-        });
+        let ended = async { while under_way.join_next().await.is_some() {} };
+        let _is_slow = tokio::time::timeout(EXPIRY_INTERVAL, ended).await;
     }
-    while under_way.join_next().await.is_some() {}
+    under_way.join_all().await;
 }
 
 /// Proposes the remaining TTLs of long leases, so that the next leader does not restart them at their full TTL.
