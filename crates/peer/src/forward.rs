@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
-use http::{HeaderValue, Method, Request, StatusCode};
+use http::{HeaderValue, Method, Request};
 use tokio::sync::oneshot;
 
 use crate::body::full_body;
@@ -31,6 +31,8 @@ pub struct Forward {
     pub timeout: Duration,
     /// Largest body of the response, in bytes.
     pub reply_bytes_max: usize,
+    /// Whether a response is the leader's. Any other counts as a failure of the address, because a proxy or another member may listen there.
+    pub is_from_leader: fn(&HttpReply) -> bool,
 }
 
 /// Frees the connections that no request uses.
@@ -64,18 +66,14 @@ async fn attempt(peer: &Peer, request: Forward) -> Result<HttpReply, FetchError>
         return Err(FetchError::Url(text.to_owned()));
     };
     let (limit, url) = (request.timeout, request.path.clone());
+    let is_from_leader = request.is_from_leader;
     let ended = tokio::time::timeout(limit, exchange(peer, request, &target)).await;
     let outcome = ended.unwrap_or(Err(FetchError::Timeout { url, limit }));
-    if !has_reached_member(&outcome) {
+    if !outcome.as_ref().is_ok_and(is_from_leader) {
         peer.picker.unreachable(&target);
         peer.pools.note_failure(target);
     }
     outcome
-}
-
-/// A member of another cluster and a witness answer with 421.
-fn has_reached_member(outcome: &Result<HttpReply, FetchError>) -> bool {
-    (outcome.as_ref()).is_ok_and(|reply| reply.status != StatusCode::MISDIRECTED_REQUEST)
 }
 
 /// Sends the request on an idle connection, or on a new one to `target`.
@@ -97,11 +95,11 @@ async fn exchange(
         .header(CONTENT_TYPE, "application/protobuf")
         .body(full_body(request.body))?;
     (post.headers_mut()).extend(request.token.map(|token| (AUTHORIZATION, token)));
-    let outcome = conn.fetch(post, request.reply_bytes_max).await;
-    if has_reached_member(&outcome) {
+    let reply = conn.fetch(post, request.reply_bytes_max).await?;
+    if (request.is_from_leader)(&reply) {
         peer.pools.put_back(request.purpose, conn, url);
     }
-    outcome
+    Ok(reply)
 }
 
 async fn open(peer: &Peer, url: &PeerUrl) -> Result<Conn, FetchError> {

@@ -6,10 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use ferrite_peer::{FetchError, Forward, HttpReply, Purpose};
 use ferrite_proto::MemberId;
-use http::HeaderValue;
+use http::{HeaderValue, StatusCode};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::Node;
+use super::leases::INTERNAL_PATH;
+use super::renewals::RENEW_PATH;
 use crate::error::Error;
 
 /// Pause before a forwarded request is repeated.
@@ -18,6 +20,21 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const REPLY_BYTES_MAX: usize = 100 << 20;
 /// Most characters of a response that are logged.
 const LOGGED_CHARS_MAX: usize = 200;
+
+/// Whether the leader says that a lease does not exist. The status alone is also that of any server for an unknown path.
+pub(super) fn is_missing_lease(reply: &HttpReply) -> bool {
+    reply.status == StatusCode::NOT_FOUND && reply.body.starts_with(b"lease not found")
+}
+
+/// A leader that is behind answers with 408.
+fn is_about_lease(reply: &HttpReply) -> bool {
+    [StatusCode::OK, StatusCode::REQUEST_TIMEOUT].contains(&reply.status) || is_missing_lease(reply)
+}
+
+/// Whether the leader refuses a request. A member of another cluster and a witness answer with 421.
+pub(super) fn is_refusal(reply: &HttpReply) -> bool {
+    reply.status.is_client_error() && reply.status != StatusCode::MISDIRECTED_REQUEST
+}
 
 impl Node {
     /// Sends a request to the leader once, and returns its response, whatever the status. Logs why there is none.
@@ -53,6 +70,10 @@ impl Node {
             body,
             timeout: self.0.config.request_timeout(),
             reply_bytes_max: REPLY_BYTES_MAX,
+            is_from_leader: match path {
+                RENEW_PATH | INTERNAL_PATH => is_about_lease,
+                _ => |reply| reply.status == StatusCode::OK || is_refusal(reply),
+            },
         };
         let reply = self.0.transport.forward(leader, request).await;
         reply.inspect_err(|error| self.log_forward_failure(leader, path, error))

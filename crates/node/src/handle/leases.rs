@@ -13,7 +13,7 @@ use http::StatusCode;
 use prost::Message;
 
 use super::Node;
-use super::forward::Attempts;
+use super::forward::{Attempts, is_missing_lease};
 use crate::channel::failpoint::failpoint_in_call;
 use crate::error::Error;
 use crate::state::leader_check::LeaderCheck;
@@ -96,7 +96,7 @@ impl Node {
                 granted_seconds: response.granted_ttl,
                 keys: response.keys,
             }))),
-            (StatusCode::NOT_FOUND, _) => Some(Ok(None)),
+            _ if is_missing_lease(&reply) => Some(Ok(None)),
             _ => {
                 self.log_unusable_reply(leader, INTERNAL_PATH, &reply);
                 None

@@ -3,15 +3,19 @@
 //! `docs/reference/formats/peer.md` has the format.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 
 use bytes::Bytes;
 use ferrite_peer::Purpose;
 use ferrite_proto::{MemberId, Term};
 use http::StatusCode;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::Node;
+use super::forward::is_refusal;
 use super::renewals::{BATCH_PATH, Patience, Renewal};
+use crate::background::leases::EXPIRY_INTERVAL;
 use crate::error::Error;
 
 /// Most requests of one lane in flight. Renewals that arrive meanwhile share the next one.
@@ -86,10 +90,27 @@ impl Node {
 
     /// Asks the leader for the open renewals, together with those of other clients. Asks once more for those that it must wait for.
     pub(super) async fn renew_in_batch(&self, renewals: &mut [Renewal]) {
-        for lane in [Lane::Prompt, Lane::Patient] {
-            if renewals.iter().any(Renewal::is_open) && self.leader_takes_batches() {
-                self.renew_in_lane(lane, renewals).await;
+        self.renew_in_lane(Lane::Prompt, renewals).await;
+        if renewals.iter().any(Renewal::is_open) && self.leader_takes_batches() {
+            // Boxed, so that the futures of all other renewals stay small.
+            Box::pin(self.renew_patiently(renewals)).await;
+        }
+    }
+
+    /// The patient lane also waits for the entries that other renewals need. So the prompt lane is asked again meanwhile, before a lease
+    /// whose grant was applied can expire.
+    async fn renew_patiently(&self, renewals: &mut [Renewal]) {
+        let mut copies = renewals.to_vec();
+        {
+            let mut patient = pin!(self.renew_in_lane(Lane::Patient, &mut copies));
+            while renewals.iter().any(Renewal::is_open)
+                && timeout(EXPIRY_INTERVAL, &mut patient).await.is_err()
+            {
+                self.renew_in_lane(Lane::Prompt, renewals).await;
             }
+        }
+        for (renewal, copy) in renewals.iter_mut().zip(copies) {
+            renewal.ttl = renewal.ttl.or(copy.ttl);
         }
     }
 
@@ -151,7 +172,7 @@ impl Node {
         if reply.status == StatusCode::OK && reply.body.len() == length {
             return decode(&reply.body);
         }
-        match reply.status.is_client_error() && reply.status != StatusCode::MISDIRECTED_REQUEST {
+        match is_refusal(&reply) {
             true => self.0.renewal_batches.lock().refused_in_term = Some(term),
             false => self.log_unusable_reply(leader, BATCH_PATH, &reply),
         }

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use super::Node;
-use super::forward::Attempts;
+use super::forward::{Attempts, is_missing_lease};
 use crate::background::leases::EXPIRY_INTERVAL;
 use crate::channel::failpoint::failpoint_in_call;
 use crate::error::Error;
@@ -195,7 +195,7 @@ impl Node {
             .await?;
         match (reply.status, LeaseKeepAliveResponse::decode(&*reply.body)) {
             (StatusCode::OK, Ok(response)) if response.id == id => Some(response.ttl),
-            (StatusCode::NOT_FOUND, _) => Some(0),
+            _ if is_missing_lease(&reply) => Some(0),
             _ => {
                 self.log_unusable_reply(leader, RENEW_PATH, &reply);
                 None

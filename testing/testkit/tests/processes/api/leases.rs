@@ -244,8 +244,8 @@ fn url_without_relay(cluster: &Cluster, index: usize) -> String {
     flags.next().expect("a URL").to_owned()
 }
 
-async fn set_peer_url(client: &Client, id: u64, url: &str) {
-    let peer_urls = vec![url.to_owned()];
+async fn set_peer_urls(client: &Client, id: u64, urls: &[String]) {
+    let peer_urls = urls.to_vec();
     let request = pb::MemberUpdateRequest { id, peer_urls };
     let updated = client.cluster().member_update(request).await;
     updated.expect("the update succeeds");
@@ -256,7 +256,7 @@ async fn renewals_reach_the_new_peer_url_of_a_leader_whose_streams_stay_at_the_o
     let _turn = beside_others().await;
     let (cluster, leader, id) = relayed_cluster_with_a_lease().await;
     let follower = cluster.client((leader + 1) % 3);
-    set_peer_url(&follower, id, &url_without_relay(&cluster, leader)).await;
+    set_peer_urls(&follower, id, &[url_without_relay(&cluster, leader)]).await;
     // The old address keeps its streams, and takes renewals without answering them.
     cluster.relays().lose_responses_to(b"/leases");
     wait_until("a renewal succeeds", async || {
@@ -266,19 +266,37 @@ async fn renewals_reach_the_new_peer_url_of_a_leader_whose_streams_stay_at_the_o
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wrong_peer_url_of_the_leader_is_a_last_resort_and_is_left_when_it_is_corrected() {
+async fn a_renewal_passes_a_peer_url_at_which_another_server_answers() {
     let _turn = beside_others().await;
     let (cluster, leader, id) = relayed_cluster_with_a_lease().await;
+    let follower = (leader + 1) % 3;
+    // The client port answers with 404, and the other follower with 503 or 400. The URLs are tried in the order of their text.
+    let urls = [
+        cluster.member(leader).endpoint().to_owned(),
+        url_without_relay(&cluster, (leader + 2) % 3),
+        url_without_relay(&cluster, leader).replace("127.0.0.1", "localhost"),
+    ];
+    set_peer_urls(&cluster.client(follower), id, &urls).await;
+    cluster.relays().refuse(leader);
+    let renewed = renew(&cluster.client(follower), 1).await;
+    assert_eq!(renewed.expect("a renewal"), 600);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_wrong_peer_url_of_the_leader_is_a_last_resort_and_is_left_when_it_is_corrected() {
+    let _turn = beside_others().await;
+    let stranger = Cluster::builder().kinds(&[ServerKind::Etcd]).start().await;
+    let (cluster, leader, id) = relayed_cluster_with_a_lease().await;
     let [first, second] = [1, 2].map(|step| cluster.client((leader + step) % 3));
-    // The client port answers a forwarded renewal with 404, which means that the lease does not exist.
-    set_peer_url(&first, id, cluster.member(leader).endpoint()).await;
+    set_peer_urls(&first, id, &[stranger.member(0).peer_url().to_owned()]).await;
     assert_eq!(renew(&first, 1).await.expect("a renewal"), 600);
 
-    // The second follower cannot connect to the address of its stream, and so it connects to the wrong URL.
+    // The second follower cannot connect to the address of its stream, and etcd answers for any cluster.
     get(&second, "key").await;
     cluster.relays().refuse(leader);
-    let _wrong_answer = renew(&second, 1).await;
-    set_peer_url(&second, id, &url_without_relay(&cluster, leader)).await;
+    assert_eq!(renew(&second, 1).await.expect("a renewal"), 0);
+    set_peer_urls(&second, id, &[url_without_relay(&cluster, leader)]).await;
     assert_eq!(renew(&second, 1).await.expect("a renewal"), 600);
 }
 

@@ -6,6 +6,7 @@ use ferrite_conditions::Link;
 use ferrite_proto::authpb::permission::Type;
 use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, calls, eventually, pb, requests, wait_until};
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status, Streaming};
@@ -632,26 +633,41 @@ async fn a_renewal_at_a_slow_leader_waits_for_the_grant_and_not_for_later_entrie
     let (cluster, leader, follower) = three_members().await;
     let (slow, quick) = (cluster.client(leader), cluster.client(follower));
     before_entries(&cluster, leader, r#"sleep("1s")"#).await;
-    put(&quick, "k", "v").await;
+    for _ in 0..3 {
+        put(&quick, "k", "v").await;
+    }
     calls::grant(&quick, 1, TTL).await;
     // The leader needs longer for these than a request may take.
     for _ in 0..30 {
         put(&quick, "k", "v").await;
     }
-    assert_eq!(renew(&slow, 1).await.ok(), Some(TTL));
+    // Each renewal of a missing lease occupies one of the follower's requests until the leader has applied everything.
+    let mut blocked = JoinSet::new();
+    let mut pace = tokio::time::interval(Duration::from_millis(50));
+    for _ in 0..8 {
+        pace.tick().await;
+        let quick = quick.clone();
+        blocked.spawn(async move { renew(&quick, 404).await });
+    }
+    let (local, forwarded) = tokio::join!(renew(&slow, 1), renew(&quick, 1));
+    assert_eq!([local.ok(), forwarded.ok()], [Some(TTL); 2]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs failpoints"]
 async fn each_lease_expires_once_while_its_leader_is_a_minute_behind() {
+    const LEASES: i64 = 100;
     let _turn = beside_others().await;
     let (cluster, leader, follower) = three_members().await;
     let quick = cluster.client(follower);
     let leader_id = calls::status(&quick).await.leader;
-    // The second lease expires while the first revocation waits for the leader's apply stage, and the third one over a request timeout later.
-    for (id, ttl) in [(1, 6), (2, 8), (3, 21)] {
-        calls::grant(&cluster.client(leader), id, ttl).await;
+    // Several groups of leases expire together, and the last lease over a request timeout later.
+    let mut grants = JoinSet::new();
+    for id in 1..=LEASES {
+        let (slow, ttl) = (cluster.client(leader), if id < LEASES { 6 } else { 21 });
+        grants.spawn(async move { calls::grant(&slow, id, ttl).await });
     }
+    grants.join_all().await;
     before_entries(&cluster, leader, r#"sleep("1s")"#).await;
     for _ in 0..70 {
         put(&quick, "k", "v").await;
@@ -665,7 +681,10 @@ async fn each_lease_expires_once_while_its_leader_is_a_minute_behind() {
     let status = calls::status(&quick).await;
     assert_eq!(status.leader, leader_id);
     let revocations = status.raft_index - last_put;
-    assert!(revocations <= 3, "{revocations} entries for three leases");
+    assert!(
+        revocations <= LEASES.unsigned_abs(),
+        "{revocations} entries"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
