@@ -18,7 +18,7 @@ use super::engine::{self, Engine};
 use super::index_file::Location;
 use super::pinned_fs::PinnedFs;
 use super::spill_files;
-use crate::files::DatabaseFiles;
+use crate::files::{DAMAGED_SUFFIX, DatabaseFiles};
 use crate::{DataDir, DatabaseOptions};
 
 /// A check reads each page once, so its page cache need only hold the branches above the current leaf.
@@ -243,19 +243,19 @@ impl Disk {
     /// # Errors
     /// As for [`Disk::rename`].
     pub fn keep_damaged(&self, files: &DatabaseFiles) -> io::Result<()> {
-        match self.rename(&files.database, &files.damaged_database(self)) {
+        match self.rename(&files.database, &self.damaged_database(files)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             renamed => renamed,
         }
     }
 
     /// Replaces the database by the one that a repair has fetched, and keeps the damaged one. A crash leaves either database
-    /// in place, or none and [`DatabaseFiles::replacement_database`].
+    /// in place, or none and [`Disk::replacement_database`].
     ///
     /// # Errors
     /// As for [`Disk::rename`].
     pub fn install_fetched(&self, files: &DatabaseFiles) -> io::Result<()> {
-        let replacement = files.replacement_database(self);
+        let replacement = self.replacement_database(files);
         self.rename(&files.fetched_database(), &replacement)?;
         self.keep_damaged(files)?;
         self.rename(&replacement, &files.database)?;
@@ -279,8 +279,27 @@ impl Disk {
         self.real.is_none() || device(one) == device(other)
     }
 
+    /// A fetched database that is complete, while the damaged one is renamed.
+    pub fn replacement_database(&self, files: &DatabaseFiles) -> PathBuf {
+        self.renamed_database(files, "db.replacement")
+    }
+
+    /// The database that a repair has replaced.
+    pub fn damaged_database(&self, files: &DatabaseFiles) -> PathBuf {
+        self.renamed_database(files, &format!("db{DAMAGED_SUFFIX}"))
+    }
+
+    /// etcd warns of unknown files in the directory of the database. They lie there only if it is a mount of its own, which no rename leaves.
+    fn renamed_database(&self, files: &DatabaseFiles, name: &str) -> PathBuf {
+        let snap_dir = files.member_dir.join("snap");
+        match self.shares_mount(&snap_dir, &files.member_dir) {
+            true => files.member_dir.join(name),
+            false => snap_dir.join(name),
+        }
+    }
+
     /// Whether a file can be renamed from one of these directories to the other.
-    pub(crate) fn shares_mount(&self, one: &Path, other: &Path) -> bool {
+    fn shares_mount(&self, one: &Path, other: &Path) -> bool {
         // A bind mount has the device of its source. Linux compares the mounts of a rename before it looks for the file.
         let is_refused = || {
             std::fs::rename(one.join("no-such-file"), other.join("no-such-file"))

@@ -2,8 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::disk::Disk;
-
 /// The end of the name of a file that a repair or a rejoin has replaced, and keeps for a while.
 pub const DAMAGED_SUFFIX: &str = ".damaged";
 /// The file in the member's directory which records that `--force-new-cluster` was executed.
@@ -18,7 +16,7 @@ pub const PROMISE_FILE: &str = "promise";
 pub struct DatabaseFiles {
     /// The database file.
     pub database: PathBuf,
-    member_dir: PathBuf,
+    pub(crate) member_dir: PathBuf,
 }
 
 impl DatabaseFiles {
@@ -56,27 +54,8 @@ impl DatabaseFiles {
         self.database.with_file_name("tmp-repair-index")
     }
 
-    /// A fetched database that is complete, while the damaged one is renamed.
-    pub fn replacement_database(&self, disk: &Disk) -> PathBuf {
-        self.renamed_database(disk, "db.replacement")
-    }
-
     /// The marker that names a damaged page.
     pub fn damage_marker(&self) -> PathBuf {
         self.member_dir.join("database-fault")
-    }
-
-    /// The database that a repair has replaced.
-    pub fn damaged_database(&self, disk: &Disk) -> PathBuf {
-        self.renamed_database(disk, &format!("db{DAMAGED_SUFFIX}"))
-    }
-
-    /// etcd warns of unknown files in the directory of the database. They lie there only if it is a mount of its own, which no rename leaves.
-    fn renamed_database(&self, disk: &Disk, name: &str) -> PathBuf {
-        let snap_dir = self.member_dir.join("snap");
-        match disk.shares_mount(&snap_dir, &self.member_dir) {
-            true => self.member_dir.join(name),
-            false => snap_dir.join(name),
-        }
     }
 }

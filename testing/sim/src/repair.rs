@@ -268,7 +268,7 @@ impl World {
         } = &self.members[member_index];
         [
             config.database(),
-            config.files().replacement_database(faulty_disk),
+            faulty_disk.replacement_database(&config.files()),
         ]
         .iter()
         .any(|path| disk.content(path).is_some())

@@ -27,7 +27,7 @@ pub fn has_remains(disk: &Disk, config: &Config) -> Result<bool, StartError> {
     let (marker, database) = (Marker::of(disk, &config.directory()), config.database());
     let is_marked = marker.read().map_err(io("read", marker.path()))?.is_some();
     // A crash may have come between `set_aside` and the new log.
-    let kept = config.files().damaged_database(disk);
+    let kept = disk.damaged_database(&config.files());
     let was_set_aside = disk.exists(&kept).map_err(io("open", &kept))?
         && !matches!(read_identity(disk, &config.directory()), Ok(None));
     if is_marked || was_set_aside {
@@ -101,7 +101,7 @@ pub fn set_aside(disk: &Disk, config: &Config) -> Result<(), StartError> {
     keep(
         disk,
         &config.database(),
-        &config.files().damaged_database(disk),
+        &disk.damaged_database(&config.files()),
     )?;
     for name in names
         .iter()

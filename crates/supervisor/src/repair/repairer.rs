@@ -269,5 +269,5 @@ fn report_damage(member: &Running, around: &Surroundings<'_>, damage: &[Damage],
 /// Publishes that another member's database is installed.
 pub(super) fn report_replacement(disk: &Disk, config: &Config) {
     set_to_now(&config.metrics.repaired_at);
-    tracing::info!("kept-as" = %config.files().damaged_database(disk).display(), "repaired the database with that of another member");
+    tracing::info!("kept-as" = %disk.damaged_database(&config.files()).display(), "repaired the database with that of another member");
 }

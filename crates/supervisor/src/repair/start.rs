@@ -42,7 +42,7 @@ pub fn at_start(
     donors: &dyn Donors,
 ) -> Result<AtStart, StartError> {
     let (files, dir) = (config.files(), config.wal_dir());
-    let replacement = files.replacement_database(disk);
+    let replacement = disk.replacement_database(&files);
     let exists = |path| disk.exists(path).map_err(io("open", path));
     if !exists(&files.database)? && exists(&replacement)? {
         // A crash has interrupted `Disk::install_fetched`.

@@ -56,7 +56,7 @@ async fn watch_directories(node: Node) {
 pub async fn run(supervisor: Supervisor, node: Node) {
     tokio::spawn(watch_directories(node.clone()));
     // The member has started with its own database, so a crash has interrupted the installation of this one.
-    let replacement = node.config().files().replacement_database(node.disk());
+    let replacement = node.disk().replacement_database(&node.config().files());
     let _absent = node.disk().fs().remove_file(&replacement);
     let (origin, mut handover) = (Instant::now(), Handover::default());
     let mut transfers = ferrite_lifecycle::repair::FailedTransfers::default();
