@@ -41,7 +41,7 @@ pub enum FetchError {
     /// The response is longer than the limit.
     #[error("the answer is longer than {0} bytes")]
     TooLarge(usize),
-    /// The response has a status other than 200.
+    /// The response does not answer the request.
     #[error("unexpected http status {status} from {url}: {text}")]
     Status {
         /// The URL of the request.

@@ -16,6 +16,9 @@ use crate::peer::Peer;
 use crate::pools::{Purpose, Taken};
 use crate::url::PeerUrl;
 
+/// Most characters of an unusable response that its error quotes.
+const QUOTED_CHARS_MAX: usize = 200;
+
 /// A POST request to another member.
 #[derive(Clone, Debug)]
 pub struct Forward {
@@ -31,8 +34,6 @@ pub struct Forward {
     pub timeout: Duration,
     /// Largest body of the response, in bytes.
     pub reply_bytes_max: usize,
-    /// Whether a response is the leader's. Any other counts as a failure of the address, because a proxy or another member may listen there.
-    pub is_from_leader: fn(&HttpReply) -> bool,
 }
 
 /// Frees the connections that no request uses.
@@ -44,13 +45,17 @@ pub(crate) async fn close_idle_connections(peer: Arc<Peer>) {
 }
 
 /// Sends a request once. If the caller leaves while it waits for its turn, the request is not sent.
-pub(crate) async fn send(peer: Arc<Peer>, request: Forward) -> Result<HttpReply, FetchError> {
+pub(crate) async fn send<T: Send + 'static>(
+    peer: Arc<Peer>,
+    request: Forward,
+    parse: impl FnOnce(&HttpReply) -> Option<T> + Send + 'static,
+) -> Result<T, FetchError> {
     let turn = peer.pools.turn(request.purpose).await;
     let (sender, reply) = oneshot::channel();
     // The exchange has its own task, so that a caller that leaves does not break the connection.
     let own = Arc::clone(&peer);
     peer.spawn(async move {
-        let outcome = attempt(&own, request).await;
+        let outcome = attempt(&own, request, parse).await;
         drop(turn);
         let _caller_left = sender.send(outcome);
     });
@@ -60,16 +65,19 @@ pub(crate) async fn send(peer: Arc<Peer>, request: Forward) -> Result<HttpReply,
 
 /// Chooses where a new connection goes: to the address of an open stream, or else to a listed URL. After a failure at one of them,
 /// the caller's repetition goes to the other.
-async fn attempt(peer: &Peer, request: Forward) -> Result<HttpReply, FetchError> {
+async fn attempt<T>(
+    peer: &Peer,
+    request: Forward,
+    parse: impl FnOnce(&HttpReply) -> Option<T>,
+) -> Result<T, FetchError> {
     let Some(target) = peer.pools.route().or_else(|| peer.picker.pick()) else {
         let text = "the member has no peer URL that can be used";
         return Err(FetchError::Url(text.to_owned()));
     };
     let (limit, url) = (request.timeout, request.path.clone());
-    let is_from_leader = request.is_from_leader;
-    let ended = tokio::time::timeout(limit, exchange(peer, request, &target)).await;
+    let ended = tokio::time::timeout(limit, exchange(peer, request, &target, parse)).await;
     let outcome = ended.unwrap_or(Err(FetchError::Timeout { url, limit }));
-    if !outcome.as_ref().is_ok_and(is_from_leader) {
+    if outcome.is_err() {
         peer.picker.unreachable(&target);
         peer.pools.note_failure(target);
     }
@@ -77,11 +85,12 @@ async fn attempt(peer: &Peer, request: Forward) -> Result<HttpReply, FetchError>
 }
 
 /// Sends the request on an idle connection, or on a new one to `target`.
-async fn exchange(
+async fn exchange<T>(
     peer: &Peer,
     request: Forward,
     target: &Arc<PeerUrl>,
-) -> Result<HttpReply, FetchError> {
+    parse: impl FnOnce(&HttpReply) -> Option<T>,
+) -> Result<T, FetchError> {
     let is_current = |url: &PeerUrl| peer.picker.lists(url) || peer.pools.has_stream_to(url);
     let (mut conn, url) = match peer.pools.take(request.purpose, is_current).await {
         Taken::Idle(conn, url) => (*conn, url),
@@ -96,10 +105,18 @@ async fn exchange(
         .body(full_body(request.body))?;
     (post.headers_mut()).extend(request.token.map(|token| (AUTHORIZATION, token)));
     let reply = conn.fetch(post, request.reply_bytes_max).await?;
-    if (request.is_from_leader)(&reply) {
-        peer.pools.put_back(request.purpose, conn, url);
+    let answer = parse(&reply).ok_or_else(|| unusable(&url, &reply))?;
+    peer.pools.put_back(request.purpose, conn, url);
+    Ok(answer)
+}
+
+fn unusable(url: &PeerUrl, reply: &HttpReply) -> FetchError {
+    let text = String::from_utf8_lossy(&reply.body);
+    FetchError::Status {
+        url: url.to_string(),
+        status: reply.status,
+        text: text.trim_end().chars().take(QUOTED_CHARS_MAX).collect(),
     }
-    Ok(reply)
 }
 
 async fn open(peer: &Peer, url: &PeerUrl) -> Result<Conn, FetchError> {

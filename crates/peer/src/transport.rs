@@ -202,14 +202,21 @@ impl Transport {
         }
     }
 
-    /// Sends a request to a member on behalf of a client, once, and reads the response, whatever its status. Run it in a task
-    /// that does not wait for the client: a future that is not polled keeps a connection from other requests.
+    /// Sends a request to a member on behalf of a client, once, and returns the answer that `parse` finds in the response. A response
+    /// without an answer counts as a failure of the address, because a proxy or another member may listen there.
+    ///
+    /// Run it in a task that does not wait for the client: a future that is not polled keeps a connection from other requests.
     ///
     /// # Errors
-    /// The member is unknown, unreachable or does not respond in time, or the response is too long.
-    pub async fn forward(&self, to: MemberId, request: Forward) -> Result<HttpReply, FetchError> {
+    /// The member is unknown, unreachable or does not respond in time, or the response is too long or has no answer.
+    pub async fn forward<T: Send + 'static>(
+        &self,
+        to: MemberId,
+        request: Forward,
+        parse: impl FnOnce(&HttpReply) -> Option<T> + Send + 'static,
+    ) -> Result<T, FetchError> {
         match self.peer(to) {
-            Some(peer) => forward::send(peer, request).await,
+            Some(peer) => forward::send(peer, request, parse).await,
             None => Err(FetchError::Url(format!("member {to:x} is unknown"))),
         }
     }

@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use ferrite_node::ProposalResult;
-use ferrite_node::background::leases::{EXPIRY_INTERVAL, revoke_request};
+use ferrite_node::background::leases::revoke_request;
 use ferrite_node::state::leader_check::{Claim, LeaderCheck};
-use ferrite_node::state::leases::RenewalOutcome;
+use ferrite_node::state::leases::{EXPIRY_INTERVAL, RenewalOutcome};
 use ferrite_proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest, PutRequest,
 };

@@ -3,9 +3,9 @@
 //! A revocation is valid only in the term in which the leader found the lease expired. It is proposed only after a quorum has
 //! confirmed the leader. An entry cannot be lost while its leader stays in office, so a lease has one revocation at a time.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use ferrite_apply::{ApplyError, Response};
 use ferrite_proto::Term;
@@ -16,17 +16,16 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use crate::state::leader_check::LeaderCheck;
+use crate::state::leases::EXPIRY_INTERVAL;
 use crate::{Error, Node};
 
-/// Interval between two checks for expired leases.
-pub const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Most revocations that one check proposes at once. etcd has as many in flight.
 const GROUP_REVOCATIONS: usize = 16;
 /// Most log entries with lease checkpoints that one check writes.
 const CHECKPOINT_BATCHES_MAX: usize = 500;
 
 /// The leases whose revocation has no outcome, each with the term of its expiry.
-type Revoking = Arc<Mutex<HashSet<(Term, i64)>>>;
+type Revoking = Arc<Mutex<BTreeSet<(Term, i64)>>>;
 
 /// Revokes expired leases while this member leads. Returns when the node stops.
 pub async fn run_expiry(node: Node) {
@@ -97,7 +96,7 @@ async fn revoke_and_checkpoint(node: &Node, rounds: &mut JoinSet<()>, revoking: 
     propose_checkpoints(node, term).await;
 }
 
-/// Revokes in groups, so that the writes of clients get in between. At a slow leader, the next group follows after one interval.
+/// Revokes in groups, so that the writes of clients get in between. The next group follows after the request timeout at the latest, as in etcd.
 async fn revoke_all(node: Node, term: Term, expired: Vec<i64>, revoking: Revoking) {
     let mut under_way = JoinSet::new();
     for group in expired.chunks(GROUP_REVOCATIONS) {
@@ -111,7 +110,7 @@ async fn revoke_all(node: Node, term: Term, expired: Vec<i64>, revoking: Revokin
             });
         }
         let ended = async { while under_way.join_next().await.is_some() {} };
-        let _is_slow = tokio::time::timeout(EXPIRY_INTERVAL, ended).await;
+        let _is_slow = tokio::time::timeout(node.config().request_timeout(), ended).await;
     }
     under_way.join_all().await;
 }

@@ -10,59 +10,33 @@ use http::{HeaderValue, StatusCode};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::Node;
-use super::leases::INTERNAL_PATH;
-use super::renewals::RENEW_PATH;
 use crate::error::Error;
 
 /// Pause before a forwarded request is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Largest response accepted from another member. It can list every key of a lease.
 const REPLY_BYTES_MAX: usize = 100 << 20;
-/// Most characters of a response that are logged.
-const LOGGED_CHARS_MAX: usize = 200;
 
 /// Whether the leader says that a lease does not exist. The status alone is also that of any server for an unknown path.
 pub(super) fn is_missing_lease(reply: &HttpReply) -> bool {
     reply.status == StatusCode::NOT_FOUND && reply.body.starts_with(b"lease not found")
 }
 
-/// A leader that is behind answers with 408.
-fn is_about_lease(reply: &HttpReply) -> bool {
-    [StatusCode::OK, StatusCode::REQUEST_TIMEOUT].contains(&reply.status) || is_missing_lease(reply)
-}
-
-/// Whether the leader refuses a request. A member of another cluster and a witness answer with 421.
-pub(super) fn is_refusal(reply: &HttpReply) -> bool {
-    reply.status.is_client_error() && reply.status != StatusCode::MISDIRECTED_REQUEST
-}
-
 impl Node {
-    /// Sends a request to the leader once, and returns its response, whatever the status. Logs why there is none.
-    pub(super) async fn forward(
-        &self,
-        leader: MemberId,
-        purpose: Purpose,
-        path: &str,
-        body: Bytes,
-    ) -> Option<HttpReply> {
-        (self
-            .forward_with_token(leader, purpose, path, body, None)
-            .await)
-            .ok()
-    }
-
-    /// Like `forward`, for a request whose user a leader of etcd checks.
+    /// Sends a request to the leader once, and returns the answer that `parse` finds in the response. Logs why there is none.
+    /// A leader of etcd checks the user of some requests, and needs the client's `token` for that.
     ///
     /// # Errors
-    /// Why there is no response.
-    pub async fn forward_with_token(
+    /// Why there is no answer.
+    pub async fn forward<T: Send + 'static>(
         &self,
         leader: MemberId,
         purpose: Purpose,
         path: &str,
         body: Bytes,
         token: Option<HeaderValue>,
-    ) -> Result<HttpReply, FetchError> {
+        parse: impl FnOnce(&HttpReply) -> Option<T> + Send + 'static,
+    ) -> Result<T, FetchError> {
         let request = Forward {
             purpose,
             token,
@@ -70,24 +44,9 @@ impl Node {
             body,
             timeout: self.0.config.request_timeout(),
             reply_bytes_max: REPLY_BYTES_MAX,
-            is_from_leader: match path {
-                RENEW_PATH | INTERNAL_PATH => is_about_lease,
-                _ => |reply| reply.status == StatusCode::OK || is_refusal(reply),
-            },
         };
-        let reply = self.0.transport.forward(leader, request).await;
-        reply.inspect_err(|error| self.log_forward_failure(leader, path, error))
-    }
-
-    /// Logs a response of the leader that does not answer the request.
-    pub(super) fn log_unusable_reply(&self, leader: MemberId, path: &str, reply: &HttpReply) {
-        let text = String::from_utf8_lossy(&reply.body);
-        let text: String = text.trim_end().chars().take(LOGGED_CHARS_MAX).collect();
-        let error = format!(
-            "unexpected response with http status {}: {text}",
-            reply.status
-        );
-        self.log_forward_failure(leader, path, error);
+        let answer = self.0.transport.forward(leader, request, parse).await;
+        answer.inspect_err(|error| self.log_forward_failure(leader, path, error))
     }
 
     fn log_forward_failure(&self, leader: MemberId, path: &str, error: impl Display) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use ferrite_peer::Purpose;
+use ferrite_peer::{HttpReply, Purpose};
 use ferrite_proto::etcdserverpb::LeaseTimeToLiveRequest;
 use ferrite_proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use ferrite_proto::{MemberId, Term};
@@ -21,6 +21,16 @@ use crate::state::leases::{LeaseManager, TimeToLive};
 
 /// HTTP path to which requests for the remaining time are forwarded.
 pub const INTERNAL_PATH: &str = "/leases/internal";
+
+fn time_to_live_in(reply: &HttpReply, id: i64) -> Option<TimeToLive> {
+    let response = LeaseInternalResponse::decode(reply.body.clone()).ok()?;
+    let response = response.lease_time_to_live_response?;
+    (response.id == id).then_some(TimeToLive {
+        remaining_seconds: response.ttl,
+        granted_seconds: response.granted_ttl,
+        keys: response.keys,
+    })
+}
 
 impl Node {
     /// The lease manager of this member.
@@ -83,25 +93,14 @@ impl Node {
             lease_time_to_live_request: Some(request),
         };
         let body = Bytes::from(request.encode_to_vec());
-        let reply = self
-            .forward(leader, Purpose::Other, INTERNAL_PATH, body)
-            .await?;
-        let response = LeaseInternalResponse::decode(reply.body.clone()).ok();
-        match (
-            reply.status,
-            response.and_then(|response| response.lease_time_to_live_response),
-        ) {
-            (StatusCode::OK, Some(response)) if response.id == id => Some(Ok(Some(TimeToLive {
-                remaining_seconds: response.ttl,
-                granted_seconds: response.granted_ttl,
-                keys: response.keys,
-            }))),
-            _ if is_missing_lease(&reply) => Some(Ok(None)),
-            _ => {
-                self.log_unusable_reply(leader, INTERNAL_PATH, &reply);
-                None
-            }
-        }
+        let parse = move |reply: &HttpReply| match reply.status {
+            StatusCode::OK => time_to_live_in(reply, id).map(|found| Some(Ok(Some(found)))),
+            // The leader is behind.
+            StatusCode::REQUEST_TIMEOUT => Some(None),
+            _ => is_missing_lease(reply).then_some(Some(Ok(None))),
+        };
+        let answer = self.forward(leader, Purpose::Other, INTERNAL_PATH, body, None, parse);
+        answer.await.ok().flatten()
     }
 
     /// The remaining time of a lease after a linearizable read. Only the leader knows it.

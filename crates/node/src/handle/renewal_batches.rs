@@ -6,24 +6,23 @@ use std::collections::VecDeque;
 use std::pin::pin;
 
 use bytes::Bytes;
-use ferrite_peer::Purpose;
+use ferrite_peer::{HttpReply, Purpose};
 use ferrite_proto::{MemberId, Term};
 use http::StatusCode;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::Node;
-use super::forward::is_refusal;
 use super::renewals::{BATCH_PATH, Patience, Renewal};
-use crate::background::leases::EXPIRY_INTERVAL;
 use crate::error::Error;
+use crate::state::leases::EXPIRY_INTERVAL;
 
 /// Most requests of one lane in flight. Renewals that arrive meanwhile share the next one.
 const SENDERS_MAX: usize = 4;
 /// A request takes no further renewals once it has this many. The leader answers them within milliseconds.
 const BATCH_RENEWALS: usize = 4_096;
-/// Stands for a TTL in a response if the lease has expired and is not revoked yet, or if the leader has not applied its grant. The
-/// follower asks again.
+/// Stands for a TTL in a response if the lease has expired and is not revoked yet, or if the leader has not applied its grant or its
+/// own first entry. The follower asks again.
 const UNDECIDED: i64 = -1;
 
 /// Renewals that must wait for the leader's apply stage have requests of their own, so that they delay no others.
@@ -80,6 +79,11 @@ fn encode(numbers: impl Iterator<Item = i64>) -> Bytes {
 fn decode(body: &[u8]) -> Option<Vec<i64>> {
     let (numbers, rest) = body.as_chunks();
     (rest.is_empty()).then(|| numbers.iter().copied().map(i64::from_be_bytes).collect())
+}
+
+/// Whether the leader refuses batches. A member of another cluster and a witness answer with 421.
+fn is_refusal(status: StatusCode) -> bool {
+    status.is_client_error() && status != StatusCode::MISDIRECTED_REQUEST
 }
 
 impl Node {
@@ -167,16 +171,16 @@ impl Node {
             Lane::Patient => Patience::Full,
         };
         let target = format!("{BATCH_PATH}?{}", patience.query());
-        let request = self.forward(leader, Purpose::Renewal, &target, ids);
-        let reply = self.while_led_by(leader, request).await??;
-        if reply.status == StatusCode::OK && reply.body.len() == length {
-            return decode(&reply.body);
+        let parse = move |reply: &HttpReply| match reply.status {
+            StatusCode::OK if reply.body.len() == length => decode(&reply.body).map(Some),
+            status => is_refusal(status).then_some(None),
+        };
+        let request = self.forward(leader, Purpose::Renewal, &target, ids, None, parse);
+        let ttls = self.while_led_by(leader, request).await?.ok()?;
+        if ttls.is_none() {
+            self.0.renewal_batches.lock().refused_in_term = Some(term);
         }
-        match is_refusal(&reply) {
-            true => self.0.renewal_batches.lock().refused_in_term = Some(term),
-            false => self.log_unusable_reply(leader, BATCH_PATH, &reply),
-        }
-        None
+        ttls
     }
 
     /// Answers a batch of another member, which considers this member the leader. Returns `None` for a malformed one.
@@ -194,8 +198,9 @@ impl Node {
         let mut renewals: Vec<_> = ids.into_iter().map(Renewal::new).collect();
         self.prepare_for_peer().await?;
         // The other leases of the batch must not wait for the revocation of an expired one, nor fail with an unknown one.
+        // A new leader has no deadlines at first. An error would make the follower look for it at another address.
         match self.renew_unexpired(&mut renewals, patience).await {
-            Ok(_) | Err(Error::AppliedIndexTimeout) => {}
+            Ok(_) | Err(Error::AppliedIndexTimeout | Error::NotPrimary) => {}
             Err(error) => return Err(error),
         }
         let ttls = renewals

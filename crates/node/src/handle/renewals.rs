@@ -7,7 +7,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use ferrite_apply::ApplyError;
 use ferrite_lease::CHECKPOINTS_MAX;
-use ferrite_peer::Purpose;
+use ferrite_peer::{HttpReply, Purpose};
 use ferrite_proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseKeepAliveRequest,
     LeaseKeepAliveResponse,
@@ -21,11 +21,10 @@ use tokio::task::JoinSet;
 
 use super::Node;
 use super::forward::{Attempts, is_missing_lease};
-use crate::background::leases::EXPIRY_INTERVAL;
 use crate::channel::failpoint::failpoint_in_call;
 use crate::error::Error;
 use crate::state::leader_check::LeaderCheck;
-use crate::state::leases::RenewalOutcome;
+use crate::state::leases::{EXPIRY_INTERVAL, RenewalOutcome};
 
 /// HTTP path to which one renewal is forwarded.
 pub const RENEW_PATH: &str = "/leases";
@@ -190,17 +189,17 @@ impl Node {
 
     async fn forward_renewal(&self, leader: MemberId, id: i64) -> Option<i64> {
         let body = Bytes::from(LeaseKeepAliveRequest { id }.encode_to_vec());
-        let reply = self
-            .forward(leader, Purpose::Renewal, RENEW_PATH, body)
-            .await?;
-        match (reply.status, LeaseKeepAliveResponse::decode(&*reply.body)) {
-            (StatusCode::OK, Ok(response)) if response.id == id => Some(response.ttl),
-            _ if is_missing_lease(&reply) => Some(0),
-            _ => {
-                self.log_unusable_reply(leader, RENEW_PATH, &reply);
-                None
+        let parse = move |reply: &HttpReply| match reply.status {
+            StatusCode::OK => {
+                let response = LeaseKeepAliveResponse::decode(&*reply.body).ok()?;
+                (response.id == id).then_some(Some(response.ttl))
             }
-        }
+            // The leader is behind.
+            StatusCode::REQUEST_TIMEOUT => Some(None),
+            _ => is_missing_lease(reply).then_some(Some(0)),
+        };
+        let answer = self.forward(leader, Purpose::Renewal, RENEW_PATH, body, None, parse);
+        answer.await.ok().flatten()
     }
 
     /// Renews a lease for another member, which considers this member the leader. Returns the full TTL in seconds.

@@ -24,6 +24,8 @@ use super::status::Status;
 use crate::config::Config;
 use crate::error::Error;
 
+/// Interval between two checks for expired leases.
+pub const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Most leases revoked by one check.
 const REVOKE_BATCH_MAX: usize = 500;
 

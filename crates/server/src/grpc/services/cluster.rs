@@ -243,9 +243,11 @@ async fn try_to_promote(node: &Node, id: u64, caller: &Caller) -> Attempt {
     }
     let path = format!("/members/promote/{id}");
     let token = caller.token().and_then(|token| token.parse().ok());
-    let reply = node.forward_with_token(leader, Purpose::Other, &path, Bytes::new(), token);
-    match reply.await {
-        Ok(reply) => answer_in(&reply).map_or(Attempt::Unanswered, Attempt::Answered),
+    let cluster = format!("{:x}", node.cluster_id());
+    let parse = move |reply: &HttpReply| answer_in(reply, &cluster);
+    let answer = node.forward(leader, Purpose::Other, &path, Bytes::new(), token, parse);
+    match answer.await {
+        Ok(answer) => Attempt::Answered(answer),
         Err(FetchError::Dial(error)) if error.kind() == ErrorKind::ConnectionRefused => {
             Attempt::Unsent
         }
@@ -253,7 +255,11 @@ async fn try_to_promote(node: &Node, id: u64, caller: &Caller) -> Attempt {
     }
 }
 
-fn answer_in(reply: &HttpReply) -> Option<Result<Vec<Member>, Status>> {
+/// The leader's answer to a promotion. Its responses name its `cluster`, unlike those of a proxy.
+fn answer_in(reply: &HttpReply, cluster: &str) -> Option<Result<Vec<Member>, Status>> {
+    if reply.headers.get("X-Etcd-Cluster-ID")? != cluster {
+        return None;
+    }
     let text = String::from_utf8_lossy(&reply.body);
     let error = match reply.status.as_u16() {
         200 => {

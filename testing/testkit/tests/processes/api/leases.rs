@@ -6,8 +6,12 @@ use ferrite_testkit::{
     Client, Cluster, Outcome, ServerKind, WAIT_TIMEOUT, calls, eventually, oracle, pb, requests,
     run, wait_until,
 };
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
 use tokio_stream::StreamExt as _;
 
+use super::slow_apply::{before_entries, three_members};
 use crate::{beside_others, get, measuring};
 
 async fn grant(client: &Client, id: i64, ttl: i64) -> pb::LeaseGrantResponse {
@@ -265,21 +269,43 @@ async fn renewals_reach_the_new_peer_url_of_a_leader_whose_streams_stay_at_the_o
     .await;
 }
 
+/// Starts a server that answers every request with a page, and returns its URL.
+async fn serve_default_page() -> String {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;
+    let listener = listener.expect("a port");
+    let url = format!("http://{}", listener.local_addr().expect("an address"));
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = listener.accept().await {
+            let page = service_fn(async |_| http::Response::builder().body("Welcome".to_owned()));
+            tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(socket), page));
+        }
+    });
+    url
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn a_renewal_passes_a_peer_url_at_which_another_server_answers() {
+async fn forwarded_requests_pass_the_peer_urls_at_which_other_servers_answer() {
     let _turn = beside_others().await;
     let (cluster, leader, id) = relayed_cluster_with_a_lease().await;
-    let follower = (leader + 1) % 3;
-    // The client port answers with 404, and the other follower with 503 or 400. The URLs are tried in the order of their text.
+    let [first, second] = [1, 2].map(|step| cluster.client((leader + step) % 3));
+    // The client port answers with 404, and a follower with 503 or 400. The URLs are tried in the order of their text.
     let urls = [
+        serve_default_page().await,
         cluster.member(leader).endpoint().to_owned(),
         url_without_relay(&cluster, (leader + 2) % 3),
         url_without_relay(&cluster, leader).replace("127.0.0.1", "localhost"),
     ];
-    set_peer_urls(&cluster.client(follower), id, &urls).await;
+    set_peer_urls(&first, id, &urls).await;
+    get(&second, "key").await;
     cluster.relays().refuse(leader);
-    let renewed = renew(&cluster.client(follower), 1).await;
-    assert_eq!(renewed.expect("a renewal"), 600);
+    assert_eq!(renew(&first, 1).await.expect("a renewal"), 600);
+    let promotion = pb::MemberPromoteRequest { id };
+    let refusal = second.cluster().member_promote(promotion).await;
+    let refusal = refusal.expect_err("the leader is a voter");
+    assert!(
+        refusal.message().contains("only promote a learner"),
+        "{refusal}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -617,6 +643,31 @@ async fn the_peer_port_answers_renewals_as_etcd_does() {
         404
     );
     assert_eq!(post(url, "POST", "/leases/internal", &[]).await.0, 400);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_new_leader_leaves_a_batch_undecided_and_a_follower_refuses_it() {
+    let _turn = beside_others().await;
+    let (cluster, leader, successor) = three_members().await;
+    grant(&cluster.client(successor), 1, 600).await;
+    let (url, batch) = (cluster.member(successor).peer_url(), 1_i64.to_be_bytes());
+    let ask = async || post(url, "POST", "/ferrite/leases?wait=false", &batch).await;
+    assert_eq!(ask().await.0, 503);
+
+    let target_id = calls::status(&cluster.client(successor))
+        .await
+        .header
+        .expect("a header")
+        .member_id;
+    before_entries(&cluster, successor, "pause").await;
+    let mut maintenance = cluster.client(leader).maintenance();
+    let moved = maintenance
+        .move_leader(pb::MoveLeaderRequest { target_id })
+        .await;
+    moved.expect("the transfer succeeds");
+    let (status, _, ttls) = ask().await;
+    assert_eq!((status, ttls), (200, (-1_i64).to_be_bytes().to_vec()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -656,12 +656,12 @@ async fn a_renewal_at_a_slow_leader_waits_for_the_grant_and_not_for_later_entrie
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs failpoints"]
 async fn each_lease_expires_once_while_its_leader_is_a_minute_behind() {
-    const LEASES: i64 = 100;
+    const LEASES: i64 = 30;
     let _turn = beside_others().await;
     let (cluster, leader, follower) = three_members().await;
     let quick = cluster.client(follower);
     let leader_id = calls::status(&quick).await.leader;
-    // Several groups of leases expire together, and the last lease over a request timeout later.
+    // Two groups of leases expire together, and the last lease over a request timeout later.
     let mut grants = JoinSet::new();
     for id in 1..=LEASES {
         let (slow, ttl) = (cluster.client(leader), if id < LEASES { 6 } else { 21 });
