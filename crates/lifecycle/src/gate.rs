@@ -32,6 +32,7 @@ pub struct Gate {
     /// It stays out of its cluster.
     pub(crate) is_closed: bool,
     pub(crate) restraint: Restraint,
+    pub(crate) is_refused: bool,
     pub(crate) committed: Option<(Term, LogIndex)>,
     pub(crate) moves: Vec<u64>,
     pub(crate) routes: Places,
@@ -58,6 +59,11 @@ impl Gate {
     /// Whether the member must neither campaign nor lead.
     pub fn is_held(&self) -> bool {
         self.restraint != Restraint::None
+    }
+
+    /// Whether another member has refused this one as removed. That may be a copy, so it counts only if the own log holds the removal.
+    pub fn is_refused(&self) -> bool {
+        self.is_refused
     }
 
     /// What raft must not do.

@@ -178,12 +178,14 @@ impl<R> RaftStage<R> {
             self.raw.learn_commit(entry);
         }
         // A witness does not acknowledge the removal of the leader.
-        if !self.witnesses.ids.is_empty()
-            && self.witnesses.own_removal > Some(self.leadership.committed)
-        {
+        let is_leaving =
+            self.has_witness() && self.witnesses.own_removal > Some(self.leadership.committed);
+        if is_leaving {
             self.hand_over_if_stuck();
         }
-        let gives_way = self.tick_disks() | self.tick_removed_leader();
+        // A member that has applied the removal takes no entries and no transfer, and needs the vote of the witness.
+        let has_left = is_leaving && self.gate.is_refused();
+        let gives_way = self.tick_disks() | self.tick_removed_leader() | has_left;
         (self.raw).set_campaign_allowed(!gives_way && !self.gate.is_held());
         self.early_votes.tick();
         if self.raw.is_leader() && self.excuses_silence() && !self.is_transferring() {

@@ -7,7 +7,7 @@ use ferrite_proto::MemberId;
 use ferrite_testkit::ServerKind::{self, Etcd, Ferrite, Witness};
 use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls, put_until_accepted, wait_until};
 
-use super::by_join::{machines, members_until, says, start, vote};
+use super::by_join::{machines, members_until, says, start, steady_machines, vote};
 use super::by_join_beside_copies::kill;
 use super::reconfiguration::{add, found};
 use super::stopped_logs::{append, level_logs, raise_term};
@@ -98,6 +98,41 @@ async fn a_removed_member_keeps_its_log_until_the_last_voter_knows_of_the_remova
     vote(&cluster, &[0, 1]).await;
     learn_removal_from_removed_member(&cluster, |at| start(&cluster, &[at], &flags)).await;
     says(&cluster, 0, "etcdctl member admit").await;
+}
+
+#[tokio::test]
+async fn a_removed_member_that_the_witness_has_elected_gives_way_to_the_remaining_one() {
+    let _shared = beside_others().await;
+    let builder = steady_machines(3).kinds(&[Ferrite, Ferrite, Witness]);
+    let cluster = builder.build();
+    let urls = Vec::from_iter(cluster.members().iter().map(|it| it.peer_url()));
+    let join = format!("--join={}", urls.join(","));
+    for member in cluster.members() {
+        member.start_as_with(member.kind(), &[&join, "--auto-init"]);
+    }
+    members_until(&cluster, 0, |all| {
+        all.len() == 3 && all.iter().all(|it| !it.is_learner && !it.name.is_empty())
+    })
+    .await;
+    put_until_accepted(&cluster.client(1), "before").await;
+    let removed = id_of(&cluster, 1).await;
+    let witness_states = async |line: &str| {
+        let metrics = async || {
+            wire::get(cluster.member(2).endpoint(), "/metrics")
+                .await
+                .body
+        };
+        wait_until(line, async || metrics().await.contains(line)).await;
+    };
+    kill(&cluster, &[0, 1]);
+    witness_states("etcd_server_has_leader 0").await;
+    level_logs(&cluster, [0, 1]);
+    append(&cluster, 0, Some(Change::Remove(removed, None)), true);
+    append(&cluster, 1, Some(Change::Remove(removed, None)), false);
+    cluster.member(1).start();
+    witness_states("etcd_server_has_leader 1").await;
+    cluster.member(0).start();
+    put_until_accepted(&cluster.client(0), "after").await;
 }
 
 async fn id_of(cluster: &Cluster, at: usize) -> MemberId {
