@@ -32,7 +32,7 @@ pub struct Gate {
     /// It stays out of its cluster.
     pub(crate) is_closed: bool,
     pub(crate) restraint: Restraint,
-    pub(crate) is_refused: bool,
+    pub(crate) refusing: BTreeSet<MemberId>,
     pub(crate) committed: Option<(Term, LogIndex)>,
     pub(crate) moves: Vec<u64>,
     pub(crate) routes: Places,
@@ -61,9 +61,9 @@ impl Gate {
         self.restraint != Restraint::None
     }
 
-    /// Whether another member has refused this one as removed. That may be a copy, so it counts only if the own log holds the removal.
-    pub fn is_refused(&self) -> bool {
-        self.is_refused
+    /// The members that have refused this one as removed. They may be copies, so that counts only if the own log holds the removal.
+    pub fn refusing(&self) -> &BTreeSet<MemberId> {
+        &self.refusing
     }
 
     /// What raft must not do.

@@ -173,6 +173,15 @@ impl<R> RaftStage<R> {
         }
     }
 
+    /// Whether every other voter with data has refused this member as removed. None of them takes its entries or a transfer.
+    fn is_refused_by_all(&self) -> bool {
+        let (refusing, voters) = (self.gate.refusing(), &self.raw.config().voters);
+        let has_data = |id: &MemberId| voters.contains(*id) && !self.witnesses.ids.contains(id);
+        let mut others = (self.raw.progress().map(|(id, _)| id))
+            .filter(|id| *id != self.params.id && has_data(id));
+        !refusing.is_empty() && others.all(|id| refusing.contains(&id))
+    }
+
     pub(super) fn tick_leadership(&mut self) {
         if let Some(entry) = self.gate.committed() {
             self.raw.learn_commit(entry);
@@ -183,8 +192,8 @@ impl<R> RaftStage<R> {
         if is_leaving {
             self.hand_over_if_stuck();
         }
-        // A member that has applied the removal takes no entries and no transfer, and needs the vote of the witness.
-        let has_left = is_leaving && self.gate.is_refused();
+        // Without a successor, this member would only keep the witness from voting for another one.
+        let has_left = is_leaving && self.is_refused_by_all();
         let gives_way = self.tick_disks() | self.tick_removed_leader() | has_left;
         (self.raw).set_campaign_allowed(!gives_way && !self.gate.is_held());
         self.early_votes.tick();

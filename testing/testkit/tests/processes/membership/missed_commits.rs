@@ -5,7 +5,7 @@ use std::time::Duration;
 use ferrite_lifecycle::rejoin::Change;
 use ferrite_proto::MemberId;
 use ferrite_testkit::ServerKind::{self, Etcd, Ferrite, Witness};
-use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls, put_until_accepted, wait_until};
+use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls, pb, put_until_accepted, wait_until};
 
 use super::by_join::{machines, members_until, says, start, steady_machines, vote};
 use super::by_join_beside_copies::kill;
@@ -100,22 +100,56 @@ async fn a_removed_member_keeps_its_log_until_the_last_voter_knows_of_the_remova
     says(&cluster, 0, "etcdctl member admit").await;
 }
 
-#[tokio::test]
-async fn a_removed_member_that_the_witness_has_elected_gives_way_to_the_remaining_one() {
-    let _shared = beside_others().await;
-    let builder = steady_machines(3).kinds(&[Ferrite, Ferrite, Witness]);
-    let cluster = builder.build();
+/// Starts members with `--join`, and returns them with the ID of the second one.
+async fn joined(kinds: &[ServerKind]) -> (Cluster, MemberId) {
+    let cluster = steady_machines(kinds.len()).kinds(kinds).build();
     let urls = Vec::from_iter(cluster.members().iter().map(|it| it.peer_url()));
     let join = format!("--join={}", urls.join(","));
     for member in cluster.members() {
-        member.start_as_with(member.kind(), &[&join, "--auto-init"]);
+        member.start_as_with(
+            member.kind(),
+            &[
+                &join,
+                "--auto-init",
+                &format!("--cluster-size={}", kinds.len()),
+            ],
+        );
     }
     members_until(&cluster, 0, |all| {
-        all.len() == 3 && all.iter().all(|it| !it.is_learner && !it.name.is_empty())
+        let runs = |it: &pb::Member| !it.client_urls.is_empty() || it.name.ends_with("+witness");
+        all.len() == kinds.len() && all.iter().all(|it| !it.is_learner && runs(it))
     })
     .await;
     put_until_accepted(&cluster.client(1), "before").await;
-    let removed = id_of(&cluster, 1).await;
+    let second = id_of(&cluster, 1).await;
+    (cluster, second)
+}
+
+#[tokio::test]
+async fn a_removed_member_with_the_longest_log_hands_over_although_a_lost_member_has_refused_it() {
+    let _shared = beside_others().await;
+    let (cluster, removed) = joined(&[Ferrite, Ferrite, Ferrite, Witness]).await;
+    kill(&cluster, &[0, 1, 2, 3]);
+    for pair in [[0, 1], [1, 2], [0, 1]] {
+        level_logs(&cluster, pair);
+    }
+    for at in 0..3 {
+        append(&cluster, at, Some(Change::Remove(removed, None)), at == 0);
+    }
+    append(&cluster, 1, None, false);
+    cluster.member(0).start();
+    cluster.member(1).start();
+    says(&cluster, 1, "a member says that this one was removed").await;
+    kill(&cluster, &[0]);
+    cluster.member(2).start();
+    cluster.member(3).start();
+    put_until_accepted(&cluster.client(2), "after").await;
+}
+
+#[tokio::test]
+async fn a_removed_member_that_the_witness_has_elected_gives_way_to_the_remaining_one() {
+    let _shared = beside_others().await;
+    let (cluster, removed) = joined(&[Ferrite, Ferrite, Witness]).await;
     let witness_states = async |line: &str| {
         let metrics = async || {
             wire::get(cluster.member(2).endpoint(), "/metrics")
