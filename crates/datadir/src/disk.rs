@@ -289,7 +289,8 @@ impl Disk {
         self.renamed_database(files, &format!("db{DAMAGED_SUFFIX}"))
     }
 
-    /// etcd warns of unknown files in the directory of the database. They lie there only if it is a mount of its own, which no rename leaves.
+    /// etcd warns of unknown files in the directory of the database. A renamed database stays there only if that directory is a mount,
+    /// because a rename cannot leave a mount.
     fn renamed_database(&self, files: &DatabaseFiles, name: &str) -> PathBuf {
         let snap_dir = files.member_dir.join("snap");
         match self.shares_mount(&snap_dir, &files.member_dir) {

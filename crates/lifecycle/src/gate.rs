@@ -61,7 +61,7 @@ impl Gate {
         self.restraint != Restraint::None
     }
 
-    /// The members that have refused this one as removed. They may be copies, so that counts only if the own log holds the removal.
+    /// The members that have refused this one as removed. They may be copies, so a refusal counts only if this member's log holds the removal.
     pub fn refusing(&self) -> &BTreeSet<MemberId> {
         &self.refusing
     }
