@@ -32,7 +32,6 @@ pub struct Gate {
     /// It stays out of its cluster.
     pub(crate) is_closed: bool,
     pub(crate) restraint: Restraint,
-    pub(crate) refusing: BTreeSet<MemberId>,
     pub(crate) committed: Option<(Term, LogIndex)>,
     pub(crate) moves: Vec<u64>,
     pub(crate) routes: Places,
@@ -59,11 +58,6 @@ impl Gate {
     /// Whether the member must neither campaign nor lead.
     pub fn is_held(&self) -> bool {
         self.restraint != Restraint::None
-    }
-
-    /// The members that have refused this one as removed. They may be copies, so a refusal counts only if this member's log holds the removal.
-    pub fn refusing(&self) -> &BTreeSet<MemberId> {
-        &self.refusing
     }
 
     /// What raft must not do.

@@ -153,7 +153,10 @@ impl Sites {
             }
         }
         let leader = self.calm_down()?;
-        self.remove_leader(leader)
+        match self.rng.per_mille(500) && !self.machines[leader].imitates_etcd {
+            true => self.lose_commit_of_removal(leader),
+            false => self.remove_leader(leader),
+        }
     }
 
     /// The last entries of the leader miss the other member, and then the leader is lost.
@@ -195,24 +198,53 @@ impl Sites {
     /// An operator removes the leader just as the other member is lost. A moment later, a leader of Ferrite would refuse.
     fn remove_leader(&mut self, leader: usize) -> Outcome {
         self.stop(1 - leader);
-        let id = self.members[leader].id;
-        self.push(
-            leader,
-            Input::ProposeConfChange(Change::Remove(id, None).encode()),
-        );
+        self.propose_own_removal(leader);
         self.ticks(20)?;
         self.start(1 - leader)?;
-        let is_removed = |it: &Sites, at: usize| {
-            it.members[at]
-                .running
-                .as_ref()
-                .is_some_and(|it| it.cluster().is_removed(id))
-        };
         self.until(CALM_TICKS, "the leader is not removed", |it| {
-            is_removed(it, leader)
+            it.has_removed(1 - leader, leader)
         })?;
         self.stop(leader);
         self.writes_go_on("leaders removed beside a witness")
+    }
+
+    /// Only the other member stores that the removal of the leader is committed. Both restart, and the witness elects the removed one.
+    /// A refusal does not end that member, as with `--join`.
+    fn lose_commit_of_removal(&mut self, leader: usize) -> Outcome {
+        self.propose_own_removal(leader);
+        let is_logged = |it: &Message| {
+            (it.entries.iter()).any(|entry| ferrite_witness::wire::removes(entry, it.from))
+        };
+        for _ in 0..FAILOVER_TICKS * ROUNDS {
+            self.round()?;
+            if self.messages.iter().any(|it| is_logged(&it.2)) {
+                break;
+            }
+        }
+        self.machines[leader].is_disk_stalled = true;
+        self.until(FAILOVER_TICKS, "the leader is not removed", |it| {
+            it.has_removed(1 - leader, leader)
+        })?;
+        (0..WITNESS).for_each(|at| self.stop(at));
+        self.start(leader)?;
+        self.ticks(FAILOVER_TICKS)?;
+        let is_elected = self.leader() == Some(leader);
+        self.start(1 - leader)?;
+        self.writes_go_on(match is_elected {
+            true => "removed members that a witness has elected",
+            false => "leaders removed beside a witness",
+        })
+    }
+
+    fn propose_own_removal(&mut self, at: usize) {
+        let change = Change::Remove(self.members[at].id, None);
+        self.push(at, Input::ProposeConfChange(change.encode()));
+    }
+
+    /// Whether the member `at` runs, and has applied the removal of the member `removed`.
+    fn has_removed(&self, at: usize, removed: usize) -> bool {
+        let running = self.members[at].running.as_ref();
+        running.is_some_and(|it| it.cluster().is_removed(self.members[removed].id))
     }
 
     fn disturb(&mut self, kinds: &[usize]) -> Outcome {
@@ -444,13 +476,16 @@ impl Sites {
                 .iter_mut()
                 .zip([connected])
                 .for_each(|(it, connected)| it.core.tick(connected));
-            for _ in 0..ROUNDS {
-                self.round += 1;
-                self.deliver()?;
-                (0..WITNESS).try_for_each(|at| self.run_member(at))?;
-                self.run_witness();
-            }
+            (0..ROUNDS).try_for_each(|_| self.round())?;
         }
+        Ok(())
+    }
+
+    fn round(&mut self) -> Outcome {
+        self.round += 1;
+        self.deliver()?;
+        (0..WITNESS).try_for_each(|at| self.run_member(at))?;
+        self.run_witness();
         Ok(())
     }
 
@@ -528,6 +563,10 @@ impl Sites {
                 .iter()
                 .position(|it| it.id == id)
                 .filter(|to| self.runs(*to) && self.cut != Some(3 - from - to));
+            if to.is_some_and(|to| self.has_removed(to, from)) {
+                self.push(from, Input::Refused(id));
+                continue;
+            }
             if message.msg_type() == MessageType::MsgSnap {
                 let sent = self.members[from]
                     .running

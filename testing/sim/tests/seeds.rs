@@ -31,6 +31,7 @@ const MUST_HAPPEN: &[&str] = &[
     "stages held before their report",
     "leaders lost with their last entries",
     "leaders removed beside a witness",
+    "removed members that a witness has elected",
     "machines lost beside a witness",
     "power failures of the only copy",
     "leaders shut down after a failed transfer",

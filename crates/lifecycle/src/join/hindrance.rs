@@ -21,7 +21,7 @@ pub(crate) enum Hindrance {
     )]
     Recovered(String),
     #[error(
-        "this data directory lacks members that the member at {0} knows: it is from before the cluster grew"
+        "this data directory lacks members that the member at {0} knows: it is from before the cluster grew, or from before a removal"
     )]
     Outgrown(String),
     #[error(

@@ -214,7 +214,6 @@ impl Machine {
             let listens =
                 self.run.listens_until.is_some() && standing.listing.voters.iter().eq([&id]);
             gate.joins = true;
-            gate.refusing.clone_from(&self.run.refusing);
             gate.joiners.clone_from(&self.record.joiners);
             gate.is_closed = self.stays_out() || self.has_unstored_agreement();
             gate.restraint = match gate.is_closed || is_mover || listens || self.record.is_restored

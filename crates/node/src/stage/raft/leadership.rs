@@ -173,15 +173,6 @@ impl<R> RaftStage<R> {
         }
     }
 
-    /// Whether every other voter with data has refused this member as removed. None of them takes its entries or a transfer.
-    fn is_refused_by_all(&self) -> bool {
-        let (refusing, voters) = (self.gate.refusing(), &self.raw.config().voters);
-        let has_data = |id: &MemberId| voters.contains(*id) && !self.witnesses.ids.contains(id);
-        let mut others = (self.raw.progress().map(|(id, _)| id))
-            .filter(|id| *id != self.params.id && has_data(id));
-        !refusing.is_empty() && others.all(|id| refusing.contains(&id))
-    }
-
     pub(super) fn tick_leadership(&mut self) {
         if let Some(entry) = self.gate.committed() {
             self.raw.learn_commit(entry);
@@ -192,8 +183,10 @@ impl<R> RaftStage<R> {
         if is_leaving {
             self.hand_over_if_stuck();
         }
-        // Without a successor, this member would only keep the witness from voting for another one.
-        let has_left = is_leaving && self.is_refused_by_all();
+        // No transfer reaches a member that refuses this one, and the heartbeats would keep the witness from voting for it.
+        let has_left = is_leaving
+            && self.witnesses.refusal_ticks > 0
+            && !injected_bug!("refused-leader-stays");
         let gives_way = self.tick_disks() | self.tick_removed_leader() | has_left;
         (self.raw).set_campaign_allowed(!gives_way && !self.gate.is_held());
         self.early_votes.tick();

@@ -13,6 +13,9 @@ use super::RaftStage;
 /// Election timeouts after which a silent impostor is forgotten. One that runs responds or campaigns within two.
 const IMPOSTOR_TIMEOUTS: usize = 3;
 
+/// Election timeouts for which a refusal counts. The witness votes again after one, and the refusing member campaigns within two more.
+const REFUSAL_TIMEOUTS: usize = 3;
+
 /// What the stage knows about witnesses. There are two only while one replaces the other.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Witnesses {
@@ -30,6 +33,8 @@ pub(super) struct Witnesses {
     pub(super) is_ahead: bool,
     /// The ticks for which another program still counts as running under the ID of a witness.
     pub(super) impostor_ticks: usize,
+    /// The ticks for which the only other voter with data still counts as refusing this member.
+    pub(super) refusal_ticks: usize,
     /// The simulator imitates etcd.
     is_ignored: bool,
 }
@@ -143,6 +148,15 @@ impl<R> RaftStage<R> {
             && (self.witnesses.has_one_copy || self.raw.reached_by_quorum(keeps_up) == 0)
     }
 
+    /// Notes that a member has refused this one as removed. That counts only if no third voter has data. Otherwise the witness alone
+    /// cannot elect this member, and a voter that elects it may need its log.
+    pub(super) fn note_refusal(&mut self, by: MemberId) {
+        let with_data = &self.raw.config().voters.ids() - &self.witnesses.ids;
+        if with_data == BTreeSet::from([self.params.id, by]) {
+            self.witnesses.refusal_ticks = REFUSAL_TIMEOUTS * self.params.election_ticks;
+        }
+    }
+
     /// Sees each message that the core emits.
     pub(super) fn address_witness(&mut self, message: &mut Message) {
         if message.to == LOCAL_APPEND_THREAD {
@@ -191,6 +205,7 @@ impl<R> RaftStage<R> {
 
     pub(super) fn tick_witness(&mut self) {
         self.witnesses.impostor_ticks = self.witnesses.impostor_ticks.saturating_sub(1);
+        self.witnesses.refusal_ticks = self.witnesses.refusal_ticks.saturating_sub(1);
         self.witnesses.is_ahead &= !self.knows_leader();
         if let Some(log) = self.indexes() {
             self.witnesses.gate.0.tick(log, self.params.election_ticks);
