@@ -584,7 +584,8 @@ pub(crate) fn read_all(
 
 /// The snapshot records from which the log can be read to its end, oldest first.
 pub(crate) fn valid_snapshots(fs: &dyn Fs, dir: &Path) -> Result<Vec<walpb::Snapshot>, Error> {
-    valid_snapshots_in(fs, dir, &segments(fs, dir)?)
+    let all = segments(fs, dir)?;
+    valid_snapshots_in(fs, dir, &all, all.len())
 }
 
 /// The metadata of the newest segment whose first records can be read.
@@ -610,10 +611,10 @@ pub(crate) fn newest_valid_snapshot(
     let (mut too_few, mut factor) = (0, 2);
     loop {
         let count = (too_few * factor).clamp(too_few + 1, all.len());
-        let tail = &all[all.len() - count..];
-        match valid_snapshots_in(fs, dir, tail).map(|mut records| records.pop()) {
+        let first = all[all.len() - count].index;
+        match valid_snapshots_in(fs, dir, &all, count).map(|mut records| records.pop()) {
             // Earlier segments can have a leader's record above a late record of etcd's own snapshot.
-            Ok(Some(newest)) if newest.index >= tail[0].index => return Ok(Some(newest)),
+            Ok(Some(newest)) if newest.index >= first => return Ok(Some(newest)),
             Ok(_) if count < all.len() => too_few = count,
             // The damage may be in a segment that is not needed.
             Err(_) if count > too_few + 1 => factor = 1,
@@ -622,18 +623,25 @@ pub(crate) fn newest_valid_snapshot(
     }
 }
 
+/// Reads the last `count` of `all` segments.
 fn valid_snapshots_in(
     fs: &dyn Fs,
     dir: &Path,
-    segments: &[SegmentName],
+    all: &[SegmentName],
+    count: usize,
 ) -> Result<Vec<walpb::Snapshot>, Error> {
+    let segments = &all[all.len() - count..];
+    let first = segments.first().map_or(LogIndex::ZERO, |it| it.index);
     let mut reader = LogReader::open(fs, dir, segments)?;
-    let mut records = SnapshotRecords::at(segments.first().map_or(LogIndex::ZERO, |it| it.index));
+    let mut records = SnapshotRecords::at(first);
     let mut state = raftpb::HardState::default();
     loop {
         let item = match reader.next() {
             Ok(Some(item)) => item,
             Ok(None) | Err(Error::UnexpectedEof { .. }) => {
+                if count == all.len() {
+                    records.make_up_for_purge(first);
+                }
                 return Ok(records.into_starting_points());
             }
             Err(error) => return Err(error),

@@ -6,6 +6,8 @@
 //! 1. A record waits until a commit index covers it. From then on it counts, whatever follows.
 //! 2. A later record without a higher index revokes a waiting one, unless the next entry or commit index continues from the index of
 //!    the waiting one. etcd can write the record of its own snapshot between that of a leader's and its commit index.
+//! 3. If the segment of every record that counts is gone, a revoked record that names a committed entry of the log stands in.
+//!    etcd up to 3.6 revokes nothing, so it may have started from that record and purged the earlier segments.
 
 use ferrite_proto::raftpb::{ConfChange, Entry, EntryType};
 use ferrite_proto::{LogIndex, Term, walpb};
@@ -24,6 +26,7 @@ pub(crate) struct SnapshotRecords {
     /// The first index of each term in the entries since the last jump, ascending.
     terms: Vec<(LogIndex, Term)>,
     waiting: Vec<Waiting>,
+    revoked: Vec<walpb::Snapshot>,
     /// See [`SnapshotRecords::into_starting_points`].
     starting_points: Vec<walpb::Snapshot>,
 }
@@ -36,6 +39,7 @@ impl SnapshotRecords {
             last: first.saturating_sub(1),
             terms: Vec::new(),
             waiting: Vec::new(),
+            revoked: Vec::new(),
             starting_points: Vec::new(),
         }
     }
@@ -48,7 +52,7 @@ impl SnapshotRecords {
             .retain(|it| !(it.is_revoked && is_forged(entry)));
         let gap = (!self.reach(index.saturating_sub(1))).then_some(self.last);
         self.last = self.last.max(index);
-        self.waiting.retain(|it| !it.is_revoked);
+        self.end_revoked();
         while self.terms.pop_if(|(first, _)| *first >= index).is_some() {}
         if self.terms.last().is_none_or(|(_, last)| *last != term) {
             self.terms.push((index, term));
@@ -59,7 +63,7 @@ impl SnapshotRecords {
     /// Takes the commit index of a hard state.
     pub(crate) fn push_commit(&mut self, commit: LogIndex) {
         self.reach(commit);
-        self.waiting.retain(|it| !it.is_revoked);
+        self.end_revoked();
         self.commit = commit;
         self.count_covered();
     }
@@ -102,17 +106,42 @@ impl SnapshotRecords {
         self.starting_points
     }
 
+    /// Applies rule 3 to a whole log whose first segment has this index in its name.
+    pub(crate) fn make_up_for_purge(&mut self, first: LogIndex) {
+        let newest = self.starting_points.last();
+        if newest.map_or(LogIndex::ZERO, |it| it.index) >= first {
+            return;
+        }
+        let is_committed = |it: &&walpb::Snapshot| {
+            it.index <= self.commit && self.term_at(it.index) == Some(it.term)
+        };
+        let committed = self.revoked.iter().filter(is_committed);
+        if let Some(record) = committed.max_by_key(|it| it.index) {
+            self.starting_points = vec![record.clone()];
+        }
+    }
+
+    fn term_at(&self, index: LogIndex) -> Option<Term> {
+        let (_, term) = self.terms.iter().rfind(|(first, _)| *first <= index)?;
+        Some(*term)
+    }
+
+    fn end_revoked(&mut self) {
+        let revoked = self.waiting.extract_if(.., |it| it.is_revoked);
+        self.revoked.extend(revoked.map(|it| it.record));
+    }
+
     fn count_covered(&mut self) {
         let commit = self.commit;
-        let covered = self.waiting.extract_if(.., |it| it.record.index <= commit);
-        for Waiting { record, .. } in covered.filter(|it| !it.is_revoked) {
+        let covered = Vec::from_iter(self.waiting.extract_if(.., |it| it.record.index <= commit));
+        for Waiting { record, .. } in covered.into_iter().filter(|it| !it.is_revoked) {
+            let is_own = self.term_at(record.index) == Some(record.term);
             let points = &mut self.starting_points;
             if points.last().is_some_and(|it| it.index > record.index) {
                 continue;
             }
             let is_repeated = points.pop_if(|it| it.index == record.index).is_some();
-            let own = self.terms.iter().rfind(|(first, _)| *first <= record.index);
-            if !is_repeated && own.is_none_or(|(_, term)| *term != record.term) {
+            if !is_repeated && !is_own {
                 points.clear();
             }
             self.last = self.last.max(record.index);

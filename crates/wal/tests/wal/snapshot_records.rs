@@ -177,6 +177,28 @@ fn a_record_stays_revoked_if_0_3_has_forced_a_log_that_ends_at_its_index() {
 }
 
 #[test]
+fn a_revoked_record_stands_in_after_etcd_3_6_has_purged_the_segments_before_it() {
+    let dir = Path::new(DIR);
+    // The term of the leader's record, the commit index, and the resulting start.
+    for (term, commit, expected) in [(2, 35, 30), (3, 35, 4), (2, 29, 4)] {
+        let crashed = [Entries(10, 20, 1), Commit(20), Record(30, term)];
+        let continued = [Record(4, 1), Entries(21, 40, 2), Commit(commit)];
+        let fs = written(&[&crashed[..], &continued].concat(), 256);
+        let newest = || Wal::newest_valid_snapshot_on(&fs, dir).expect("reads");
+        assert_eq!(newest().map(|it| it.index.0), Some(4));
+        let mut names = fs.list(dir).expect("lists");
+        names.retain(|name| parse_wal_name(name).is_some_and(|(_, first)| first <= LogIndex(4)));
+        for name in names {
+            fs.remove_file(&dir.join(name)).expect("removes");
+        }
+        let start = newest().expect("a record");
+        assert_eq!(start.index.0, expected);
+        let entries = Wal::read_on(&fs, dir, &start).map(|log| log.entries.len());
+        assert_eq!(entries.ok(), (expected == 30).then_some(10));
+    }
+}
+
+#[test]
 fn damage_before_the_segments_that_a_start_needs_does_not_hide_the_record() {
     let dir = Path::new(DIR);
     for last in 21..50 {
