@@ -160,7 +160,9 @@ impl SnapDir {
         names.retain(|name| {
             name.ends_with(SNAP_DB_SUFFIX) && parse_snap_index(name).is_some_and(|it| it <= applied)
         });
-        names.iter().try_for_each(|name| self.remove(name))
+        // One file that stays must not keep the others.
+        let outcomes = Vec::from_iter(names.iter().map(|name| self.remove(name)));
+        outcomes.into_iter().collect()
     }
 
     /// Removes incomplete files that a crash left: `tmp*` and `db.tmp*`. Returns the removed names.
@@ -179,14 +181,11 @@ impl SnapDir {
         Ok(removed)
     }
 
-    /// Removes all received databases, and the `.snap` files beyond the index that the database has `applied`, durably. No
+    /// Removes the received databases and the `.snap` files beyond the index that the database has `applied`, durably. No
     /// installation may be in progress.
     pub fn remove_uninstalled(&self, applied: LogIndex) -> Result<(), Error> {
         let mut names = self.fs.list(&self.dir).map_err(io("list", &self.dir))?;
-        names.retain(|name| {
-            parse_snap_index(name)
-                .is_some_and(|index| index > applied || name.ends_with(SNAP_DB_SUFFIX))
-        });
+        names.retain(|name| parse_snap_index(name).is_some_and(|index| index > applied));
         if names.is_empty() {
             return Ok(());
         }

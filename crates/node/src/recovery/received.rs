@@ -13,6 +13,7 @@ use ferrite_wal::snap::{SnapDir, snap_db_name};
 
 use super::error::{StartError, io};
 use crate::config::Config;
+use crate::stage::commit::release_received;
 
 /// Renames the database that was received for `record` over the member's own, which has `applied` an earlier entry and is closed.
 pub(super) fn install(
@@ -75,6 +76,7 @@ pub(super) fn discard_others(
             .get_or_insert_with(|| applier.cluster().conf_state());
     }
     wal.revoke_waiting_snapshots(&start)?;
+    release_received(snaps, applier.progress().index);
     // etcd up to 3.6 starts from the newest `.snap` file, and not from the last record.
     Ok(snaps.remove_uninstalled(applier.progress().index)?)
 }

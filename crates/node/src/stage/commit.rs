@@ -414,7 +414,7 @@ impl CommitStage {
             .save(&snapshot)
             .map_err(|error| error.to_string())?;
         self.last_snapshot = index;
-        (self.snaps.release_received(index)).map_err(|error| error.to_string())?;
+        release_received(&self.snaps, index);
         tracing::info!("snapshot-index" = index.0, "saved snapshot to disk");
         Ok(walpb::Snapshot {
             index,
@@ -454,5 +454,12 @@ impl CommitStage {
             installed: Some(view),
             ..Effects::default()
         })
+    }
+}
+
+/// Removes the received databases up to the `applied` index. None of them can be installed, so one that stays only takes space.
+pub(crate) fn release_received(snaps: &SnapDir, applied: LogIndex) {
+    if let Err(error) = snaps.release_received(applied) {
+        tracing::warn!(%error, "failed to remove orphaned .snap.db file");
     }
 }

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use ferrite_testkit::{Cluster, run_ferrite};
+use ferrite_testkit::{Cluster, run_ferrite, wait_until};
 
 use crate::{beside_others, get, put};
 
@@ -26,6 +26,29 @@ async fn a_log_directory_may_exist_and_hold_other_files() {
     assert!(wal.join("lost+found").is_dir());
     // A mount point can be neither removed nor renamed: the directory must be the same one.
     assert_eq!(std::fs::metadata(&wal).expect("there").ino(), before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_received_database_that_cannot_be_removed_stops_no_member() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().extra_args(&["--snapshot-count=5"]);
+    let cluster = builder.start().await;
+    put(&cluster.client(0), "k", "before").await;
+    let received = |index: u64| {
+        let name = format!("member/snap/{index:016x}.snap.db");
+        cluster.member(0).data_dir().join(name)
+    };
+    // No user can remove a directory as a file.
+    std::fs::create_dir(received(1)).expect("made");
+    std::fs::write(received(2), "database").expect("written");
+    wait_until("a snapshot has removed the other file", async || {
+        put(&cluster.client(0), "k", "after").await;
+        !received(2).exists()
+    })
+    .await;
+    cluster.member(0).terminate().await;
+    cluster.start_all().await;
+    assert_eq!(get(&cluster.client(0), "k").await.as_deref(), Some("after"));
 }
 
 /// Runs a member that must refuse to start; returns its log.
