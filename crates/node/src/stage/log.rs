@@ -116,12 +116,11 @@ impl LogStage {
             persisted: Vec::with_capacity(batch.len()),
             ..Effects::default()
         };
-        let (mut sync, mut has_lone_commit) = (false, false);
+        let mut sync = false;
         for input in batch.drain(..) {
             match input {
                 Input::Persist(job) => {
                     sync |= job.must_sync;
-                    has_lone_commit |= job.responses.is_empty();
                     failpoint("raftBeforeSave");
                     self.persist(job, &mut effects)?;
                 }
@@ -157,7 +156,7 @@ impl LogStage {
             }
             self.durable_index = self.wal.last_index();
             failpoint("raftAfterSave");
-        } else if has_lone_commit {
+        } else {
             // With `--force-new-cluster`, etcd drops the entries beyond the commit index that it finds.
             self.wal.flush()?;
         }

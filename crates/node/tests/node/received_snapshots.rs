@@ -224,6 +224,27 @@ fn no_part_of_a_log_has_the_entries_after_a_snapshot_that_does_not_count() {
     assert_eq!(commits.min(), Some(INDEX));
 }
 
+/// etcd's `--force-new-cluster` drops the entries beyond the commit index in the file, also after a kill.
+#[test]
+fn a_commit_index_that_needs_no_sync_reaches_the_file() {
+    let (fs, disk) = disk(1);
+    let dir = config().wal_dir();
+    let options = disk.wal_options(&config().directory(), std::time::Duration::ZERO);
+    let wal = Wal::create(&dir, &Metadata::default(), options).expect("a log");
+    let snaps = disk.snap_dir(&config().snap_dir());
+    let mut stage = LogStage::new(wal, snaps, MemberId(1), 0, LogIndex::ZERO);
+    let acknowledged_commit = PersistJob {
+        hard_state: Some(fixtures::hard_state(TERM, MemberId::NONE, INDEX + 1)),
+        responses: job().responses,
+        ..PersistJob::default()
+    };
+    for job in [job(), acknowledged_commit] {
+        (stage.step(&mut VecDeque::from([Input::Persist(job)]))).expect("it writes");
+    }
+    let log = Wal::read_on(&fs, &dir, &record()).expect("a log");
+    assert_eq!(log.hard_state.commit, INDEX + 1);
+}
+
 /// Creates a database that has applied all entries up to `index`.
 fn database(disk: &Disk, path: &Path, index: LogIndex) -> ferrite_datadir::engine::Engine {
     let engine = disk
