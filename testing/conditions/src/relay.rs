@@ -23,6 +23,8 @@ const FROM_HEADER: &str = "x-server-from:";
 const TLS_HANDSHAKE: u8 = 0x16;
 /// Most bytes of one read, and of the head of a request.
 const CHUNK_BYTES: usize = 64 << 10;
+/// The bytes at the start of a read in which the sender's ID is looked for.
+const HEAD_BYTES: usize = 4 << 10;
 /// Most chunks on their way in one direction of a connection.
 const CHUNKS_MAX: usize = 256;
 
@@ -49,6 +51,10 @@ struct Faults {
 }
 
 impl Faults {
+    fn cuts(&self, link: Option<Link>) -> bool {
+        link.is_some_and(|link| self.cut.contains(&link))
+    }
+
     fn refuses(&self, relay: usize) -> bool {
         self.refusing.contains(&relay) || self.stopped.contains(&relay)
     }
@@ -175,20 +181,21 @@ impl Relay {
 
     async fn serve(self, mut client: TcpStream) -> io::Result<()> {
         let head = read_head(&mut client).await?;
-        let link = sender_id(&head).map(|from_id| Link {
-            from_id,
-            to: self.number,
-        });
+        let (link, mut named) = watch::channel(None);
         let is_muted = AtomicBool::new(false);
         let is_closed = |faults: &Faults| {
-            link.is_some_and(|link| faults.cut.contains(&link))
-                || faults.stopped.contains(&self.number)
+            faults.stopped.contains(&self.number)
                 || (is_muted.load(Ordering::Relaxed) && faults.unanswered.is_none())
+        };
+        let cut = async {
+            let _is_never_dropped = named.wait_for(Option::is_some).await.is_ok();
+            self.until(|faults| faults.cuts(*link.borrow())).await;
         };
         tokio::select! {
             biased;
             () = self.until(is_closed) => Ok(()),
-            ended = self.forward(client, head, &is_muted) => ended,
+            () = cut => Ok(()),
+            ended = self.forward(client, head, &link, &is_muted) => ended,
         }
     }
 
@@ -197,6 +204,7 @@ impl Relay {
         &self,
         client: TcpStream,
         head: Vec<u8>,
+        link: &watch::Sender<Option<Link>>,
         is_muted: &AtomicBool,
     ) -> io::Result<()> {
         let target = TcpStream::connect((Ipv4Addr::LOCALHOST, self.target_port)).await?;
@@ -210,7 +218,17 @@ impl Relay {
             {
                 is_muted.store(true, Ordering::Relaxed);
             }
-            true
+            // etcd sends raft messages on connections that began with a health probe.
+            if link.borrow().is_none()
+                && let Some(from_id) = sender_id(chunk)
+            {
+                link.send_replace(Some(Link {
+                    from_id,
+                    to: self.number,
+                }));
+            }
+            let link = *link.borrow();
+            !self.faults.borrow().cuts(link)
         };
         let passes_response = |_: &[u8]| !is_muted.load(Ordering::Relaxed);
         tokio::select! {
@@ -265,7 +283,7 @@ async fn read_head(client: &mut TcpStream) -> io::Result<Vec<u8>> {
 }
 
 fn sender_id(head: &[u8]) -> Option<u64> {
-    let text = String::from_utf8_lossy(head).to_lowercase();
+    let text = String::from_utf8_lossy(&head[..head.len().min(HEAD_BYTES)]).to_lowercase();
     let id = text
         .lines()
         .find_map(|line| line.strip_prefix(FROM_HEADER))?;
