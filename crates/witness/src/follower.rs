@@ -15,6 +15,7 @@ use prost::Message as _;
 
 use self::announcement::Announcement;
 use self::deferral::Deferral;
+use crate::gate::Help;
 use crate::log::{Log, Position};
 use crate::record::{Record, Write};
 use crate::report::{PATIENCE_TIMEOUTS, Reporter};
@@ -48,7 +49,7 @@ pub struct Applied {
     pub entry: Option<Entry>,
 }
 
-/// What the witness knows in one term. None of it is on disk, and none decides a vote.
+/// What the witness knows in one term. None of it is on disk, and none makes a vote safe.
 #[derive(Debug, Clone)]
 struct TermState {
     leader: MemberId,
@@ -64,6 +65,8 @@ struct TermState {
     committed: LogIndex,
     /// The leader sends only what may be acknowledged.
     leader_decides: bool,
+    /// That leader waits for its own removal, which it does not send.
+    is_removal_stated: bool,
     /// The leader marks emptied entries. One of 0.3.0 does not, and takes a witness that acknowledges late for an absent one.
     leader_marks: bool,
     timing: Timing,
@@ -81,6 +84,7 @@ impl TermState {
             sent: LogIndex::ZERO,
             committed: index,
             leader_decides: false,
+            is_removal_stated: false,
             leader_marks: false,
             timing: Timing::new(election_ticks, helps),
             deferral: Deferral::new(index, election_ticks),
@@ -167,13 +171,11 @@ impl Witness {
 
     /// Whether it would help its leader to commit, but for the removal of that leader.
     pub fn holds_removal(&self) -> bool {
-        self.record.has_one_copy
-            && self
-                .term
-                .held
-                .changes
-                .iter()
-                .any(|it| wire::removes(it, self.leader()))
+        let leader = self.leader();
+        let is_held = (self.term.held.changes.iter()).any(|it| wire::removes(it, leader));
+        leader != MemberId::NONE
+            && self.record.has_one_copy
+            && (is_held || self.term.is_removal_stated)
     }
 
     /// Returns the messages that may be sent at once.
@@ -396,7 +398,16 @@ impl Witness {
 
     fn vote(&mut self, request: &Message) {
         let is_real = request.msg_type() == MessageType::MsgVote;
+        let last = self.record.log.last();
+        let is_current = Position {
+            term: request.log_term,
+            index: request.index,
+        } >= last;
+        // A leader whose removal is held commits nothing. It may be unable to reach the candidate for a transfer.
+        let is_successor =
+            is_current && self.holds_removal() && !injected_bug!("leaving-leader-keeps-witness");
         let ends_lease = request.context == TRANSFER_CAMPAIGN
+            || is_successor
             || (self.has_leader_stopped && request.context == EARLY_CAMPAIGN);
         if request.term > self.record.term && self.lease_ticks > 0 && !ends_lease {
             return;
@@ -404,15 +415,11 @@ impl Witness {
         if is_real {
             self.enter_term(request.term);
         }
-        let (record, last) = (&self.record, self.record.log.last());
+        let record = &self.record;
         let is_free = request.term > record.term
             || (request.term == record.term
                 && (record.vote == request.from
                     || (record.vote, self.term.leader) == (MemberId::NONE, MemberId::NONE)));
-        let is_current = Position {
-            term: request.log_term,
-            index: request.index,
-        } >= last;
         let mut response = self.message(
             if is_real {
                 MessageType::MsgVoteResp
@@ -441,7 +448,9 @@ impl Witness {
             return Err(Fault::Lost(acknowledged, last));
         }
         self.term.matched = self.term.matched.max(acknowledged);
-        if let Some(has_one_copy) = wire::decision_in(&heartbeat) {
+        if let Some(help) = wire::decision_in(&heartbeat) {
+            let has_one_copy = help != Help::None;
+            self.term.is_removal_stated = help == Help::RemovalHeld;
             self.term.leader_decides = true;
             // A new leader does not know what the other member lacks until it has committed an entry.
             if has_one_copy || self.record.log.committed.term == self.record.term {
@@ -555,16 +564,14 @@ impl Witness {
         term.committed = term.committed.max(committed);
         let helps =
             !term.leader_decides && term.timing.acknowledges(term.committed.max(term.stored));
-        let mut removals = term.held.changes.iter().filter(|it| {
-            wire::removes(it, term.leader) && !injected_bug!("witness-removes-leader")
-        });
-        // The remaining member may lack the entries after the leader's removal, and could then never get the vote of the witness.
-        let is_leader_removed = self.record.cluster.is_removed(term.leader);
+        let is_removal =
+            |it: &Entry| wire::removes(it, term.leader) && !injected_bug!("witness-removes-leader");
+        // The remaining member may lack the entries around the leader's removal, and could then never get the vote of the witness.
+        let is_leaving =
+            term.held.changes.iter().any(is_removal) || self.record.cluster.is_removed(term.leader);
         let end =
             match helps || term.leader_decides || injected_bug!("witness-acknowledges-at-once") {
-                true if !is_leader_removed => removals
-                    .next()
-                    .map_or(LogIndex::MAX, |entry| entry.index - 1),
+                true if !is_leaving => LogIndex::MAX,
                 _ => LogIndex::ZERO,
             };
         let limit = end.max(term.committed).min(term.matched).max(term.stored);

@@ -25,6 +25,18 @@ pub struct Indexes {
     pub is_stopping: bool,
 }
 
+/// What a leader needs its witness for. Each heartbeat states it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Help {
+    /// The members with data keep up.
+    #[default]
+    None = 0,
+    /// The witness may have helped to commit an entry that the others lack.
+    OneCopy = 1,
+    /// The others do not keep up, and the log has the removal of the leader. So the leader commits nothing.
+    RemovalHeld = 2,
+}
+
 /// The state of one term.
 #[derive(Debug, Clone, Default)]
 pub struct Gate {
@@ -54,13 +66,13 @@ impl Gate {
         if is_alone && log.synced > log.committed && !self.is_open && !log.is_stopping {
             (self.is_open, self.goal, self.ticks) = (true, log.synced, 0);
         }
-        if self.is_open {
-            let end = if injected_bug!("witness-gets-unsynced") {
+        // With an entry from before the removal, the witness would refuse its vote to the member that must take over.
+        if self.is_open && log.own_removal.is_none() {
+            self.helped = if injected_bug!("witness-gets-unsynced") {
                 log.last
             } else {
                 log.synced.min(log.committable)
             };
-            self.helped = log.own_removal.map_or(end, |index| end.min(index - 1));
         }
         self.helped.max(log.committed.min(log.synced))
     }
@@ -70,9 +82,13 @@ impl Gate {
         self.helped
     }
 
-    /// Whether the witness may have helped to commit an entry that the others lack.
-    pub fn has_one_copy(&self, log: Indexes) -> bool {
-        self.is_open || log.copied < self.helped
+    /// What the leader tells its witness.
+    pub fn help(&self, log: Indexes) -> Help {
+        match (self.is_open || log.copied < self.helped, log.own_removal) {
+            (false, _) => Help::None,
+            (true, None) => Help::OneCopy,
+            (true, Some(_)) => Help::RemovalHeld,
+        }
     }
 }
 

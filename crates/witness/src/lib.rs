@@ -12,7 +12,8 @@
 //!    A leader of Ferrite decides both ([`Gate`]). Beside etcd, the witness does (`timing`).
 //! 3. **A leader of Ferrite sends it only synced entries that its acknowledgement would commit.** So the witness is not ahead of that leader
 //!    after a power failure. It refuses another member only for an entry that a quorum has stored, even if the leader never learns that.
-//! 4. **It never helps to commit the removal of the leader**, which may have the only copy.
+//! 4. **It never helps to commit the removal of the leader**, which may have the only copy. While that removal waits, it helps with
+//!    no other entry either, and votes for another member although it hears the leader.
 
 mod follower;
 mod gate;
@@ -24,7 +25,7 @@ pub mod wire;
 mod write_timer;
 
 pub use follower::{Applied, Fault, Witness};
-pub use gate::{Gate, Indexes};
+pub use gate::{Gate, Help, Indexes};
 pub use record::{Record, Write};
 pub use report::{PATIENCE_TIMEOUTS, Report, Reporter};
 pub use timing::stall_ticks;

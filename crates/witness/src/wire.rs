@@ -5,6 +5,8 @@ use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Messag
 use ferrite_proto::{LogIndex, MemberId, Term};
 use prost::Message as _;
 
+use crate::gate::Help;
+
 /// The context of a vote request in an early election.
 pub const EARLY_CAMPAIGN: &[u8] = b"CampaignEarly";
 /// The context of a `MsgSnap` that no database follows.
@@ -77,19 +79,23 @@ pub fn is_emptied(entry: &Entry) -> bool {
 }
 
 /// Prepares a message of a leader for its witness.
-pub fn address_to_witness(message: &mut Message, has_one_copy: bool) {
+pub fn address_to_witness(message: &mut Message, help: Help) {
     match message.msg_type() {
         MessageType::MsgHeartbeat => {
-            (message.log_term, message.index) = (FOR_WITNESS, LogIndex(has_one_copy.into()))
+            (message.log_term, message.index) = (FOR_WITNESS, LogIndex(help as u64))
         }
         MessageType::MsgSnap => message.context = WITHOUT_DATABASE.into(),
         _ => replace_values(message, EMPTIED),
     }
 }
 
-/// Whether writes have one copy, if the sender of this heartbeat decides that.
-pub(crate) fn decision_in(heartbeat: &Message) -> Option<bool> {
-    (heartbeat.log_term == FOR_WITNESS).then_some(heartbeat.index != LogIndex::ZERO)
+/// What the sender of this heartbeat needs, if it decides that.
+pub(crate) fn decision_in(heartbeat: &Message) -> Option<Help> {
+    (heartbeat.log_term == FOR_WITNESS).then_some(match heartbeat.index.0 {
+        0 => Help::None,
+        2 => Help::RemovalHeld,
+        _ => Help::OneCopy,
+    })
 }
 
 /// Empties all entries but those about the membership.

@@ -5,7 +5,7 @@ use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
-use ferrite_witness::{Record, Witness, wire};
+use ferrite_witness::{Help, Record, Witness, wire};
 use prost::Message as _;
 
 const LEADER: MemberId = MemberId(1);
@@ -22,7 +22,7 @@ fn from_leader(kind: MessageType) -> Message {
         term: TERM,
         ..Message::default()
     };
-    wire::address_to_witness(&mut message, true);
+    wire::address_to_witness(&mut message, Help::OneCopy);
     message
 }
 

@@ -59,7 +59,7 @@ const PRODUCTION_BUGS: &[&str] = &[
     "witness-gets-unsynced",
     "one-copy-never-ends",
     "witness-removes-leader",
-    "refused-leader-stays",
+    "leaving-leader-keeps-witness",
     "a-moment-ends-absence",
     "rolled-back-voter-serves",
     "leaver-returns",

@@ -153,9 +153,10 @@ impl Sites {
             }
         }
         let leader = self.calm_down()?;
-        match self.rng.per_mille(500) && !self.machines[leader].imitates_etcd {
-            true => self.lose_commit_of_removal(leader),
-            false => self.remove_leader(leader),
+        match self.rng.below(3) {
+            0 => self.lose_commit_of_removal(leader),
+            1 => self.remove_leader_behind_cut(leader),
+            _ => self.remove_leader(leader),
         }
     }
 
@@ -208,6 +209,15 @@ impl Sites {
         self.writes_go_on("leaders removed beside a witness")
     }
 
+    /// The link between the members fails with writes on their way, and an operator removes the leader.
+    fn remove_leader_behind_cut(&mut self, leader: usize) -> Outcome {
+        self.cut = Some(WITNESS);
+        self.ticks(1)?;
+        self.propose_own_removal(leader);
+        self.ticks(1)?;
+        self.writes_go_on("leaders removed behind a cut link")
+    }
+
     /// Only the other member stores that the removal of the leader is committed. Both restart, and the witness elects the removed one.
     /// A refusal does not end that member, as with `--join`.
     fn lose_commit_of_removal(&mut self, leader: usize) -> Outcome {
@@ -222,10 +232,13 @@ impl Sites {
             }
         }
         self.machines[leader].is_disk_stalled = true;
+        self.cut = Some(1 - leader);
         self.until(FAILOVER_TICKS, "the leader is not removed", |it| {
             it.has_removed(1 - leader, leader)
         })?;
         (0..WITNESS).for_each(|at| self.stop(at));
+        self.messages.clear();
+        self.cut = None;
         self.start(leader)?;
         self.ticks(FAILOVER_TICKS)?;
         let is_elected = self.leader() == Some(leader);
@@ -243,8 +256,13 @@ impl Sites {
 
     /// Whether the member `at` runs, and has applied the removal of the member `removed`.
     fn has_removed(&self, at: usize, removed: usize) -> bool {
-        let running = self.members[at].running.as_ref();
-        running.is_some_and(|it| it.cluster().is_removed(self.members[removed].id))
+        let id = self.members[removed].id;
+        match at {
+            WITNESS => {
+                (self.witness.as_ref()).is_some_and(|it| it.core.record().cluster.is_removed(id))
+            }
+            _ => (self.members[at].running.as_ref()).is_some_and(|it| it.cluster().is_removed(id)),
+        }
     }
 
     fn disturb(&mut self, kinds: &[usize]) -> Outcome {
@@ -563,8 +581,8 @@ impl Sites {
                 .iter()
                 .position(|it| it.id == id)
                 .filter(|to| self.runs(*to) && self.cut != Some(3 - from - to));
+            // The transport refuses a removed member.
             if to.is_some_and(|to| self.has_removed(to, from)) {
-                self.push(from, Input::Refused(id));
                 continue;
             }
             if message.msg_type() == MessageType::MsgSnap {

@@ -30,6 +30,7 @@ const MUST_HAPPEN: &[&str] = &[
     "faults aimed at an installed snapshot",
     "stages held before their report",
     "leaders lost with their last entries",
+    "leaders removed behind a cut link",
     "leaders removed beside a witness",
     "removed members that a witness has elected",
     "machines lost beside a witness",

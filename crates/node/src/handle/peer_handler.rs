@@ -120,7 +120,6 @@ impl Handler for PeerHandler {
     }
 
     fn removed_by_cluster(&self, by: MemberId) {
-        self.links.raft.push(Input::Refused(by));
         if self.keeper.believes_removal(by) {
             let _stopping = self.links.events.send(Event::RemovedSelf);
         }

@@ -9,7 +9,7 @@ use ferrite_lifecycle::rejoin::Change;
 use ferrite_membership::{Cluster, ClusterId, Member, witness_name};
 use ferrite_proto::raftpb::{Entry, EntryType, Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
-use ferrite_witness::{Gate, Indexes, Record, Witness, Write, wire};
+use ferrite_witness::{Gate, Help, Indexes, Record, Witness, Write, wire};
 use prost::Message as _;
 
 use crate::search::{Successors, System, require};
@@ -99,7 +99,7 @@ impl World {
         at: usize,
         kind: MessageType,
         message: Message,
-        has_one_copy: Option<bool>,
+        help: Option<Help>,
     ) -> Result<Vec<Message>, String> {
         let mut message = Message {
             msg_type: kind as i32,
@@ -107,7 +107,7 @@ impl World {
             term: self.machines[at].term,
             ..message
         };
-        has_one_copy.inspect(|it| wire::address_to_witness(&mut message, *it));
+        help.inspect(|it| wire::address_to_witness(&mut message, *it));
         self.witness
             .step(message)
             .map_err(|fault| fault.to_string())?;
@@ -143,7 +143,7 @@ impl World {
         let (own, log) = (self.machines[at].clone(), self.machines[at].indexes());
         let (_, matched, gate) = self.machines[at].lead.as_mut().ok_or("no leader")?;
         let (end, decision) = if has_gate {
-            (gate.limit(log, false), Some(gate.has_one_copy(log)))
+            (gate.limit(log, false), Some(gate.help(log)))
         } else {
             (log.last, None)
         };

@@ -5,6 +5,7 @@ use ferrite_lifecycle::gate::Gate;
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId};
 use ferrite_raft::StateRole;
+use ferrite_witness::Help;
 
 use super::RaftStage;
 use super::succession::Succession;
@@ -149,9 +150,8 @@ impl<R> RaftStage<R> {
             is_leader: status.soft_state.state == StateRole::Leader,
             local_reads_safe: self.is_sole_voter_leader(status.hard_state.commit),
             is_early: was_elected_early || self.early_votes.is_active(),
-            has_one_copy: self.witnesses.has_one_copy,
-            is_removal_held: self.witnesses.has_one_copy
-                && self.witnesses.own_removal > Some(status.hard_state.commit),
+            has_one_copy: self.witnesses.help != Help::None,
+            is_removal_held: self.witnesses.help == Help::RemovalHeld,
             has_false_witness: self.witnesses.impostor_ticks > 0,
             is_behind_witness: self.witnesses.is_ahead,
             last_index: status.last_index,
@@ -178,16 +178,10 @@ impl<R> RaftStage<R> {
             self.raw.learn_commit(entry);
         }
         // A witness does not acknowledge the removal of the leader.
-        let is_leaving =
-            self.has_witness() && self.witnesses.own_removal > Some(self.leadership.committed);
-        if is_leaving {
+        if self.has_witness() && self.witnesses.own_removal > Some(self.leadership.committed) {
             self.hand_over_if_stuck();
         }
-        // No transfer reaches a member that refuses this one, and the heartbeats would keep the witness from voting for it.
-        let has_left = is_leaving
-            && self.witnesses.refusal_ticks > 0
-            && !injected_bug!("refused-leader-stays");
-        let gives_way = self.tick_disks() | self.tick_removed_leader() | has_left;
+        let gives_way = self.tick_disks() | self.tick_removed_leader();
         (self.raw).set_campaign_allowed(!gives_way && !self.gate.is_held());
         self.early_votes.tick();
         if self.raw.is_leader() && self.excuses_silence() && !self.is_transferring() {

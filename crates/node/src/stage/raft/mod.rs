@@ -169,8 +169,6 @@ pub enum Input<R> {
     Unsent(Message),
     /// The process of this member seems to have ended: all its connections are closed, and new ones fail.
     Stopped(MemberId),
-    /// This member has refused a connection, because it has applied the removal of the caller. That repeats with every attempt.
-    Refused(MemberId),
     /// The transfer of a snapshot to a member has ended.
     SnapshotSent {
         /// The member.
@@ -581,7 +579,6 @@ impl<R> RaftStage<R> {
             }
             Input::Unsent(message) => self.unsent.push(message),
             Input::Stopped(id) => self.member_stopped(id),
-            Input::Refused(by) => self.note_refusal(by),
             Input::SnapshotSent { id, ok } => self.end_transfer(id, ok),
             Input::DatabaseBusy(applied) => self.databases.busy_at = Some(applied),
             Input::Tick => self.tick(effects),

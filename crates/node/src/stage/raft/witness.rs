@@ -6,15 +6,12 @@ use ferrite_membership::Cluster;
 use ferrite_proto::raftpb::{Entry, Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::LOCAL_APPEND_THREAD;
-use ferrite_witness::{Gate, Indexes, wire};
+use ferrite_witness::{Gate, Help, Indexes, wire};
 
 use super::RaftStage;
 
 /// Election timeouts after which a silent impostor is forgotten. One that runs responds or campaigns within two.
 const IMPOSTOR_TIMEOUTS: usize = 3;
-
-/// Election timeouts for which a refusal counts. The witness votes again after one, and the refusing member campaigns within two more.
-const REFUSAL_TIMEOUTS: usize = 3;
 
 /// What the stage knows about witnesses. There are two only while one replaces the other.
 #[derive(Debug, Clone, Default)]
@@ -28,13 +25,11 @@ pub(super) struct Witnesses {
     pub(super) stopped: BTreeSet<MemberId>,
     /// The index of the last entry that removes this member.
     pub(super) own_removal: Option<LogIndex>,
-    pub(super) has_one_copy: bool,
+    pub(super) help: Help,
     /// A witness has refused this member for its log, and there has been no leader since.
     pub(super) is_ahead: bool,
     /// The ticks for which another program still counts as running under the ID of a witness.
     pub(super) impostor_ticks: usize,
-    /// The ticks for which the only other voter with data still counts as refusing this member.
-    pub(super) refusal_ticks: usize,
     /// The simulator imitates etcd.
     is_ignored: bool,
 }
@@ -136,7 +131,7 @@ impl<R> RaftStage<R> {
         let mut followers = (self.raw.progress()).filter(|(id, it)| {
             *id != self.params.id && !it.is_learner && !self.witnesses.ids.contains(id)
         });
-        self.witnesses.has_one_copy
+        self.witnesses.help != Help::None
             && !followers.any(|(id, it)| it.matched >= helped && is_quick(id))
     }
 
@@ -145,16 +140,7 @@ impl<R> RaftStage<R> {
         let keeps_up = |id| (id == self.params.id || self.keeps_up(id)).then_some(1u64);
         self.raw.is_leader()
             && !self.witnesses.ids.is_empty()
-            && (self.witnesses.has_one_copy || self.raw.reached_by_quorum(keeps_up) == 0)
-    }
-
-    /// Notes that a member has refused this one as removed. That counts only if no third voter has data. Otherwise the witness alone
-    /// cannot elect this member, and a voter that elects it may need its log.
-    pub(super) fn note_refusal(&mut self, by: MemberId) {
-        let with_data = &self.raw.config().voters.ids() - &self.witnesses.ids;
-        if with_data == BTreeSet::from([self.params.id, by]) {
-            self.witnesses.refusal_ticks = REFUSAL_TIMEOUTS * self.params.election_ticks;
-        }
+            && (self.witnesses.help != Help::None || self.raw.reached_by_quorum(keeps_up) == 0)
     }
 
     /// Sees each message that the core emits.
@@ -169,7 +155,7 @@ impl<R> RaftStage<R> {
             {
                 message.entries.clear();
             }
-            wire::address_to_witness(message, self.witnesses.has_one_copy);
+            wire::address_to_witness(message, self.witnesses.help);
         }
     }
 
@@ -205,7 +191,6 @@ impl<R> RaftStage<R> {
 
     pub(super) fn tick_witness(&mut self) {
         self.witnesses.impostor_ticks = self.witnesses.impostor_ticks.saturating_sub(1);
-        self.witnesses.refusal_ticks = self.witnesses.refusal_ticks.saturating_sub(1);
         self.witnesses.is_ahead &= !self.knows_leader();
         if let Some(log) = self.indexes() {
             self.witnesses.gate.0.tick(log, self.params.election_ticks);
@@ -219,14 +204,14 @@ impl<R> RaftStage<R> {
             ids,
             gate: (gate, _),
             stopped,
-            has_one_copy,
+            help,
             ..
         } = &mut self.witnesses;
         let runs = |id| (!ids.contains(&id) && !stopped.contains(&id)).then_some(1u64);
         let limit = log.map_or(LogIndex::ZERO, |log| {
             gate.limit(log, self.raw.reached_by_quorum(runs) == 0)
         });
-        *has_one_copy = log.is_some_and(|log| gate.has_one_copy(log));
+        *help = log.map_or(Help::None, |log| gate.help(log));
         self.raw.limit_appends(ids, limit);
     }
 }

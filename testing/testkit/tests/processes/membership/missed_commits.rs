@@ -169,26 +169,6 @@ async fn a_removed_member_that_the_witness_has_elected_gives_way_to_the_remainin
     put_until_accepted(&cluster.client(0), "after").await;
 }
 
-#[tokio::test]
-async fn a_removed_member_stands_again_when_the_member_that_refused_it_is_gone() {
-    let _shared = beside_others().await;
-    let (cluster, removed) = joined(&[Ferrite, Ferrite, Witness]).await;
-    kill(&cluster, &[0, 1, 2]);
-    level_logs(&cluster, [0, 1]);
-    append(&cluster, 0, Some(Change::Remove(removed, None)), true);
-    append(&cluster, 1, Some(Change::Remove(removed, None)), false);
-    cluster.member(0).start();
-    cluster.member(1).start();
-    says(&cluster, 1, "a member says that this one was removed").await;
-    kill(&cluster, &[0]);
-    cluster.member(2).start();
-    wait_until("the witness has elected the removed member", async || {
-        let metrics = wire::get(cluster.member(1).endpoint(), "/metrics").await;
-        metrics.body.contains("etcd_server_is_leader 1")
-    })
-    .await;
-}
-
 async fn id_of(cluster: &Cluster, at: usize) -> MemberId {
     let header = calls::status(&cluster.client(at)).await.header;
     MemberId(header.expect("a header").member_id)

@@ -401,6 +401,43 @@ async fn a_new_leader_beside_a_witness_can_be_removed() {
     cluster.member(next).exit(WAIT_TIMEOUT).await;
 }
 
+/// The leader cannot commit its removal, and no transfer crosses the link.
+async fn remove_leader_behind_cut(leader: ServerKind) {
+    let _shared = beside_others().await;
+    let cluster = two_sites(leader, Ferrite)
+        .partitionable()
+        .heartbeat_ms(300)
+        .election_ms(3000)
+        .extra_args(&["--strict-reconfig-check=false"])
+        .start()
+        .await;
+    third_voter(&cluster, "m2+witness").await;
+    let id = third_voter(&cluster, "m0").await.id;
+    cluster.move_leader(0).await;
+    let client = cluster.client(0);
+    let before = put_until_accepted(&client, "before").await;
+    has_copies(&cluster, 2).await;
+    cluster.cut_links(&[0], &[1]).await;
+    let removal = calls::try_remove_member(&client, id);
+    assert!(
+        removal
+            .await
+            .is_err_and(|it| !it.message().contains("unhealthy"))
+    );
+    assert!(put_until_accepted(&cluster.client(1), "after").await > before);
+}
+
+#[tokio::test]
+async fn the_witness_elects_the_other_member_if_a_removed_leader_cannot_reach_it() {
+    remove_leader_behind_cut(Ferrite).await;
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn the_witness_elects_the_other_member_if_a_removed_leader_of_etcd_cannot_reach_it() {
+    remove_leader_behind_cut(Etcd).await;
+}
+
 async fn comes_to_lead(cluster: &Cluster, index: usize) {
     wait_until("the preferred member leads", async || {
         cluster.leader().await == index
