@@ -7,7 +7,6 @@ use ferrite_datadir::disk::Disk;
 use ferrite_datadir::engine::DatabaseView;
 use ferrite_datadir::fault_marker::Marker;
 use ferrite_datadir::files::DAMAGED_SUFFIX;
-use ferrite_datadir::history_file::read_identity;
 use ferrite_datadir::metadata::DatabaseMetadata;
 use ferrite_proto::LogIndex;
 use ferrite_wal::fs::OpenMode;
@@ -28,8 +27,7 @@ pub fn has_remains(disk: &Disk, config: &Config) -> Result<bool, StartError> {
     let is_marked = marker.read().map_err(io("read", marker.path()))?.is_some();
     // A crash may have come between `set_aside` and the new log.
     let kept = disk.damaged_database(&config.files());
-    let was_set_aside = disk.exists(&kept).map_err(io("open", &kept))?
-        && !matches!(read_identity(disk, &config.directory()), Ok(None));
+    let was_set_aside = disk.exists(&kept).map_err(io("open", &kept))?;
     if is_marked || was_set_aside {
         return Ok(true);
     }

@@ -9,6 +9,7 @@ use ferrite_datadir::fault_marker::Marker;
 use ferrite_lifecycle::history::History;
 use ferrite_membership::{Cluster, ClusterId, Member};
 use ferrite_mvcc::schema::Bucket;
+use ferrite_node::recovery::lost_log::{has_remains, set_aside};
 use ferrite_node::recovery::recover::{Recovered, check_first_start, recover_on};
 use ferrite_node::{Config, RemoteCluster, StartError};
 use ferrite_proto::raftpb::{Entry, HardState};
@@ -146,6 +147,16 @@ fn a_failed_rename_of_the_history_file_does_not_prevent_the_marker() {
     marker
         .write("entries are missing")
         .expect("the same data directory");
+}
+
+/// A directory from etcd or from a restore has no history file. If it counted as empty, it could take part in a bootstrap.
+#[test]
+fn a_rejoin_that_ends_before_its_new_log_leaves_a_used_directory() {
+    let (disk, config) = (disk(), config());
+    assert!(!has_remains(&disk, &config).expect("reads"));
+    (disk.fs().open(&config.database(), OpenMode::Create)).expect("a database");
+    set_aside(&disk, &config).expect("renames");
+    assert!(has_remains(&disk, &config).expect("reads"));
 }
 
 #[test]
