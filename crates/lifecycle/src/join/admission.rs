@@ -342,6 +342,13 @@ impl Admission<'_> {
     /// Whether a member waits for nothing but the place of the learner.
     fn has_third(&self) -> bool {
         let mut requests = self.facts.answers.values().filter_map(Answer::request);
-        requests.any(|it| it.joins && matches!(self.change_for(it), Err(Refusal::Busy(_))))
+        // A member that rejoins gets the second refusal.
+        let waits = |request| {
+            matches!(
+                self.change_for(request),
+                Err(Refusal::Busy(_) | Refusal::Rejoin(rejoin::Refusal::TooManyLearners))
+            )
+        };
+        requests.any(|it| it.joins && waits(it))
     }
 }

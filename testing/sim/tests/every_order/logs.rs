@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Index;
 
-use ferrite_lifecycle::history::{EMPTY_REVISION, History, mark_of};
+use ferrite_lifecycle::history::{EMPTY_REVISION, History, has_published, mark_of};
 use ferrite_lifecycle::rejoin::Change;
 use ferrite_membership::Cluster;
 use ferrite_proto::MemberId;
@@ -119,6 +119,14 @@ impl Logs {
             .children
             .entry(key)
             .or_insert(self.all.len() as LogId - 1))
+    }
+
+    /// Whether a member has published itself in `log`, also if a later entry has removed it.
+    pub fn has_publication(&self, mut log: LogId, id: MemberId) -> bool {
+        while self[log].cluster.is_removed(id) {
+            log = self[log].parent;
+        }
+        self[log].cluster.member(id).is_some_and(has_published)
     }
 
     /// Whether `log` begins with all of `prefix`.

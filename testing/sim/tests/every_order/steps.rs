@@ -234,7 +234,9 @@ impl Model {
                 .committed
                 .iter()
                 .filter(|it| self.logs[**it].history == log.history);
-            !knows(own.log) && !knows(disk.log) && same.any(|it| knows(*it))
+            !knows(own.log)
+                && !knows(disk.log)
+                && same.any(|it| self.logs.has_publication(*it, disk.identity.member_id))
         };
         let follows = |disk: &Disk| {
             !is_unnoticed(disk)
