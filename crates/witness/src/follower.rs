@@ -25,6 +25,9 @@ use crate::wire::{self, EARLY_CAMPAIGN, FROM_WITNESS};
 /// The context of a vote request that the leader has ordered.
 const TRANSFER_CAMPAIGN: &[u8] = b"CampaignTransfer";
 
+/// Election timeouts for which a leader is ignored. Its lease ends after one, and the candidate asks again within three.
+const IGNORING_TIMEOUTS: usize = 3;
+
 /// Why a witness must not go on under its ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
@@ -49,7 +52,7 @@ pub struct Applied {
     pub entry: Option<Entry>,
 }
 
-/// What the witness knows in one term. None of it is on disk, and none makes a vote safe.
+/// What the witness knows in one term. None of it is on disk, and none decides a vote.
 #[derive(Debug, Clone)]
 struct TermState {
     leader: MemberId,
@@ -67,6 +70,8 @@ struct TermState {
     leader_decides: bool,
     /// That leader waits for its own removal, which it does not send.
     is_removal_stated: bool,
+    /// The ticks for which the messages of the leader are dropped, so that another member can be elected.
+    ignoring_ticks: usize,
     /// The leader marks emptied entries. One of 0.3.0 does not, and takes a witness that acknowledges late for an absent one.
     leader_marks: bool,
     timing: Timing,
@@ -85,6 +90,7 @@ impl TermState {
             committed: index,
             leader_decides: false,
             is_removal_stated: false,
+            ignoring_ticks: 0,
             leader_marks: false,
             timing: Timing::new(election_ticks, helps),
             deferral: Deferral::new(index, election_ticks),
@@ -242,6 +248,7 @@ impl Witness {
                 .values()
                 .any(|it| !it.client_urls.is_empty());
         term.deferral.tick(term.stored);
+        term.ignoring_ticks = term.ignoring_ticks.saturating_sub(1);
         self.acknowledge(false);
         self.connected = connected;
         self.lease_ticks = self.lease_ticks.saturating_sub(1);
@@ -338,6 +345,8 @@ impl Witness {
             MsgApp | MsgHeartbeat | MsgSnap if message.term < self.record.term => {
                 self.respond(self.message(MsgAppResp, message.from))
             }
+            MsgApp | MsgHeartbeat | MsgSnap
+                if message.term == self.record.term && self.term.ignoring_ticks > 0 => {}
             kind @ (MsgApp | MsgHeartbeat | MsgSnap) => {
                 self.enter_term(message.term);
                 (self.term.leader, self.lease_ticks) = (message.from, self.election_ticks);
@@ -403,13 +412,15 @@ impl Witness {
             term: request.log_term,
             index: request.index,
         } >= last;
-        // A leader whose removal is held commits nothing. It may be unable to reach the candidate for a transfer.
-        let is_successor =
-            is_current && self.holds_removal() && !injected_bug!("leaving-leader-keeps-witness");
         let ends_lease = request.context == TRANSFER_CAMPAIGN
-            || is_successor
             || (self.has_leader_stopped && request.context == EARLY_CAMPAIGN);
         if request.term > self.record.term && self.lease_ticks > 0 && !ends_lease {
+            // Such a leader commits nothing, and no transfer may reach the candidate. The lease must still run out, because
+            // etcd renews the leases of clients without a quorum.
+            if is_current && self.holds_removal() && !injected_bug!("leaving-leader-keeps-witness")
+            {
+                self.term.ignoring_ticks = IGNORING_TIMEOUTS * self.election_ticks;
+            }
             return;
         }
         if is_real {

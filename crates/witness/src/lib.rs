@@ -13,7 +13,7 @@
 //! 3. **A leader of Ferrite sends it only synced entries that its acknowledgement would commit.** So the witness is not ahead of that leader
 //!    after a power failure. It refuses another member only for an entry that a quorum has stored, even if the leader never learns that.
 //! 4. **It never helps to commit the removal of the leader**, which may have the only copy. While that removal waits, it helps with
-//!    no other entry either, and votes for another member although it hears the leader.
+//!    no other entry either. If another member then asks for its vote, it drops the leader's messages for a while.
 
 mod follower;
 mod gate;

@@ -97,6 +97,32 @@ fn a_witness_that_stands_in_stores_no_entry_after_the_removal_of_its_leader() {
     assert_eq!(witness.record().last(), (TERM, REMOVAL));
 }
 
+/// A leader of etcd renews leases without a quorum, so the vote must wait as long as after a lost link.
+#[test]
+fn a_witness_that_holds_a_removal_elects_another_member_after_an_election_timeout() {
+    let record = new_record();
+    let (log_term, index) = record.last();
+    let mut witness = Witness::new(record, "w", 10);
+    let mut heartbeat = from_leader(MessageType::MsgHeartbeat);
+    wire::address_to_witness(&mut heartbeat, Help::RemovalHeld);
+    let request = Message {
+        msg_type: MessageType::MsgPreVote as i32,
+        from: MemberId(2),
+        term: TERM + 1,
+        log_term,
+        index,
+        ..Message::default()
+    };
+    let first_grant = (0..30).find(|_| {
+        witness.step(heartbeat.clone()).expect("no fault");
+        witness.step(request.clone()).expect("no fault");
+        let (_, responses) = witness.take_write();
+        witness.tick([LEADER, request.from].into());
+        (responses.iter()).any(|it| it.msg_type() == MessageType::MsgPreVoteResp && !it.reject)
+    });
+    assert_eq!(first_grant, Some(10));
+}
+
 /// After a crash, a published witness with the record of its bootstrap would count as one that has lost its log.
 #[test]
 fn a_witness_publishes_itself_only_after_it_has_stored_an_entry_of_its_leader() {

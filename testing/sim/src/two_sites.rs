@@ -31,6 +31,8 @@ const DISTURBANCES: usize = 8;
 const ROUNDS: u64 = 4;
 /// Ticks in which writes go on after a loss or a restart: a late campaign of up to 30, a stall, and the round trips to a distant witness.
 const FAILOVER_TICKS: u64 = 50;
+/// Ticks in which a witness lets go of a leader whose removal is held. That leader may win the next elections again.
+const DESERTION_TICKS: u64 = 300;
 /// Ticks in which a calm cluster is as it should be. The rate of transfers can take a minute.
 const CALM_TICKS: u64 = 1_300;
 
@@ -214,7 +216,7 @@ impl Sites {
         self.cut = Some(WITNESS);
         self.ticks(1)?;
         self.propose_own_removal(leader);
-        self.ticks(1)?;
+        self.ticks(DESERTION_TICKS)?;
         self.writes_go_on("leaders removed behind a cut link")
     }
 
@@ -243,6 +245,7 @@ impl Sites {
         self.ticks(FAILOVER_TICKS)?;
         let is_elected = self.leader() == Some(leader);
         self.start(1 - leader)?;
+        self.ticks(DESERTION_TICKS)?;
         self.writes_go_on(match is_elected {
             true => "removed members that a witness has elected",
             false => "leaders removed beside a witness",
