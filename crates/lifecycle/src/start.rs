@@ -389,6 +389,10 @@ impl<'a> Survey<'a> {
             // A cluster that has grown to an even size may need its new voter. Any two of its quorums share another voter.
             return !own.is_learner && present.len() * 2 == voters;
         }
+        // A member that was restored or has bootstrapped again has forgotten the IDs that it knew.
+        if present.iter().filter(|it| !it.is_untouched).count() <= voters / 2 {
+            return false;
+        }
         // A later leader would have raised the term of one member of this quorum.
         let roles = || present.iter().filter_map(|it| it.role());
         let Some(term) = roles().map(|role| role.term).max() else {
