@@ -135,8 +135,13 @@ impl HistoryFile {
     /// The file cannot be read.
     pub fn open(disk: &Disk, data_dir: &DataDir, found: Found) -> io::Result<Arc<HistoryFile>> {
         let (saved, mut identity) = (read_record(disk, &path(data_dir))?, found.identity);
-        let earlier =
-            saved.filter(|it| !found.is_new && it.identity.cluster_id == identity.cluster_id);
+        // A rejoin may have ended between its new log and this file, which then describes the old log.
+        let is_other = |saved: Identity| {
+            found.is_new
+                || (found.last_term == Term::ZERO && saved.member_id != found.identity.member_id)
+        };
+        let earlier = saved
+            .filter(|it| !is_other(it.identity) && it.identity.cluster_id == identity.cluster_id);
         let has_joined = found.last_term == Term::ZERO || earlier.is_some_and(|it| it.has_joined);
         let is_untouched = !has_joined && found.last_term == BOOTSTRAP_TERM;
         let sees_beginning = found.applied_term <= BOOTSTRAP_TERM;
@@ -144,7 +149,7 @@ impl HistoryFile {
             identity.history = earlier.identity.history;
         }
         if let Some(copy) = read_copy(disk, data_dir)?
-            && !(found.is_new || is_untouched || copy.contradicts(identity))
+            && !(is_other(copy) || is_untouched || copy.contradicts(identity))
         {
             identity.history = identity.history.completed_by(copy.history);
         }

@@ -36,6 +36,7 @@ use ferrite_lifecycle::flags::{Taken, check_unused};
 use ferrite_lifecycle::history::{
     EMPTY_REVISION, History, forced_origin, has_published, origin_of,
 };
+use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
 use ferrite_membership::{
     Cluster, ClusterId, Member, Version, conf_change_for_bootstrap, initial, parse_initial_cluster,
 };
@@ -429,8 +430,14 @@ fn create(
     };
     let (hard_state, entries) = match config.new_cluster {
         true => bootstrap_entries(cluster),
-        // A joining member receives its entries from the leader.
-        false => (HardState::default(), Vec::new()),
+        // A joining member receives its entries from the leader. The term tells its log from that of an interrupted bootstrap.
+        false => (
+            HardState {
+                term: BOOTSTRAP_TERM,
+                ..HardState::default()
+            },
+            Vec::new(),
+        ),
     };
     // Create the log together with its bootstrap entries. Members found through a discovery service are in no flag,
     // so a restart could not rebuild the entries.
@@ -504,7 +511,7 @@ fn check_already_bootstrapped(running: &Cluster, own: MemberId) -> Result<(), St
 fn bootstrap_entries(cluster: &Cluster) -> (HardState, Vec<Entry>) {
     let entries = conf_change_for_bootstrap(cluster.members.values());
     let hard_state = HardState {
-        term: ferrite_membership::bootstrap::BOOTSTRAP_TERM,
+        term: BOOTSTRAP_TERM,
         vote: MemberId::NONE,
         commit: LogIndex(entries.len() as u64),
     };

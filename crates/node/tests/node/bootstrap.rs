@@ -1,12 +1,14 @@
-//! A power failure during the bootstrap: afterwards it is either complete or can be repeated.
+//! A power failure during a bootstrap or a join: afterwards it is either complete or can be repeated.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use ferrite_datadir::disk::Disk;
+use ferrite_datadir::history_file::read_identity;
 use ferrite_node::Config;
+use ferrite_node::recovery::lost_log::set_aside;
 use ferrite_node::recovery::recover;
-use ferrite_proto::LogIndex;
+use ferrite_proto::{LogIndex, MemberId};
 use ferrite_raft::Storage as _;
 use ferrite_wal::Wal;
 use ferrite_wal::fs::Fs as _;
@@ -80,4 +82,38 @@ fn discovered_members_are_in_the_log_from_its_creation() {
     }
     // The simulated power failures interrupted the bootstrap both before and after the log was created.
     assert!(without >= 8 && with > 8, "{without} {with}");
+}
+
+/// The flags say that the cluster is new, and the directory has had another ID. Neither may shape the new log.
+#[test]
+fn an_interrupted_join_leaves_an_empty_log_without_the_old_history() {
+    let config = config(MET);
+    let (cluster, own_id) = recover::described(&config, None).expect("valid flags");
+    let (new, mut old) = (
+        recover::identity(cluster.id, own_id),
+        recover::identity(cluster.id, MemberId(7)),
+    );
+    old.history.mark = Some(9);
+    let mut interrupted = 0;
+    for operations in 0..OPERATIONS_MAX {
+        let fs = empty(operations);
+        let disk = Disk::with_fs(Arc::new(fs.clone()), SEGMENT_BYTES);
+        recover::enter(&disk, &config, &cluster, old, false).expect("the old log");
+        set_aside(&disk, &config).expect("renames");
+        fs.fail_after(Some(operations));
+        drop(recover::enter(&disk, &config, &cluster, new, false));
+        fs.crash();
+        if !Wal::exists_on(&fs, &config.wal_dir()).expect("the folder is read") {
+            continue;
+        }
+        let saved = read_identity(&disk, &config.directory()).expect("the file is read");
+        interrupted += usize::from(saved == Some(old));
+        let again = recover::recover_on(&disk, &config, None).expect("it starts");
+        assert_eq!(again.storage.last_index(), LogIndex::ZERO, "{operations}");
+        assert_eq!(again.history.identity(), new, "{operations}");
+    }
+    assert!(
+        interrupted > 0,
+        "no failure came between the log and the file"
+    );
 }
