@@ -455,10 +455,7 @@ impl Server {
         };
         add(&self.transport.counters(msg.from).received_bytes, len);
         let sender = parse_hex(headers::text(&parts.headers, SERVER_FROM));
-        let is_forwarded = matches!(
-            msg.msg_type(),
-            MessageType::MsgReadIndex | MessageType::MsgTransferLeader
-        ) && sender != Some(msg.from);
+        let is_forwarded = sender.is_some_and(|it| it != msg.from);
         match receive(core, msg) {
             Ok(()) => no_content(),
             // The member that has passed the request on would take the refusal for its own removal.

@@ -299,22 +299,19 @@ async fn a_stalled_reader_loses_its_stream() {
 
 /// The member that has passed it on would end at a 403.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_forwarded_read_of_a_removed_member_is_dropped_without_a_refusal() {
+async fn a_forwarded_request_of_a_removed_member_is_dropped_without_a_refusal() {
     let a = Member::start(0xac).await;
     a.node.removed.lock().push(MemberId(0xdead));
-    let read = fixtures::message(
-        MessageType::MsgReadIndex,
-        MemberId(0xdead),
-        MemberId(0xac),
-        Term::ZERO,
-    );
-    let headers = format!("{PEER_HEADERS}X-Server-From: 1\r\n");
-    check(
-        &a,
-        ("POST", "/raft", &headers, &read.encode_to_vec()),
-        (204, "", true),
-    )
-    .await;
+    for kind in [MessageType::MsgReadIndex, MessageType::MsgProp] {
+        let request = fixtures::message(kind, MemberId(0xdead), MemberId(0xac), Term::ZERO);
+        let headers = format!("{PEER_HEADERS}X-Server-From: 1\r\n");
+        check(
+            &a,
+            ("POST", "/raft", &headers, &request.encode_to_vec()),
+            (204, "", true),
+        )
+        .await;
+    }
     assert!(a.node.received.lock().is_empty());
     a.stop().await;
 }
