@@ -232,7 +232,13 @@ impl Model {
                     && !disk.identity.history.contradicts(self.logs[*log].history)
                     && disk.log != RESTORED
             };
-            let has_data = |disk: &Disk| disk.log != JOINED && !is_untouched(*disk);
+            // A disk that lacks its own committed publication is an older copy, and no sound voter.
+            let is_older_copy = |disk: &Disk| {
+                let has_publication = |log| self.logs.has_publication(log, disk.identity.member_id);
+                has_publication(*log) && !has_publication(disk.log)
+            };
+            let has_data =
+                |disk: &Disk| disk.log != JOINED && !is_untouched(*disk) && !is_older_copy(disk);
             let voters = running()
                 .filter(has_data)
                 .filter(|disk| cluster.voters().any(|m| m.id == disk.identity.member_id));
