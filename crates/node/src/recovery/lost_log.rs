@@ -7,6 +7,7 @@ use ferrite_datadir::disk::Disk;
 use ferrite_datadir::engine::DatabaseView;
 use ferrite_datadir::fault_marker::Marker;
 use ferrite_datadir::files::DAMAGED_SUFFIX;
+use ferrite_datadir::history_file::read_identity;
 use ferrite_datadir::metadata::DatabaseMetadata;
 use ferrite_proto::LogIndex;
 use ferrite_wal::fs::OpenMode;
@@ -23,33 +24,33 @@ const NEW_DATABASE_BYTES: u64 = 4 * 4096;
 /// # Errors
 /// The directory cannot be read.
 pub fn has_remains(disk: &Disk, config: &Config) -> Result<bool, StartError> {
-    let (marker, database) = (Marker::of(disk, &config.directory()), config.database());
+    let marker = Marker::of(disk, &config.directory());
     let is_marked = marker.read().map_err(io("read", marker.path()))?.is_some();
-    // A crash may have come between `set_aside` and the new log.
+    // A crash may have come between `set_aside` and the new log. A directory from etcd or from a restore has no identity then.
+    // Neither has one whose first start was interrupted, but the database that it has set aside is empty.
     let kept = disk.damaged_database(&config.files());
-    let was_set_aside = disk.exists(&kept).map_err(io("open", &kept))?;
-    if is_marked || was_set_aside {
-        return Ok(true);
-    }
-    let bytes = match (disk.fs().open(&database, OpenMode::Read)).and_then(|file| file.len()) {
+    let was_set_aside = disk.exists(&kept).map_err(io("open", &kept))?
+        && (!matches!(read_identity(disk, &config.directory()), Ok(None))
+            || has_entries(disk, &kept)?);
+    Ok(is_marked || was_set_aside || has_entries(disk, &config.database())?)
+}
+
+/// A crash during the first start may leave a database without entries, or only a part of one.
+fn has_entries(disk: &Disk, database: &Path) -> Result<bool, StartError> {
+    let bytes = match (disk.fs().open(database, OpenMode::Read)).and_then(|file| file.len()) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
-        bytes => bytes.map_err(io("open", &database))?,
+        bytes => bytes.map_err(io("open", database))?,
     };
-    // A crash during the first start may leave a database without entries, or only a part of one.
-    let has_entries = match (disk.open_read_only(&database)).and_then(|db| DatabaseView::open(&db))
-    {
+    match (disk.open_read_only(database)).and_then(|db| DatabaseView::open(&db)) {
         Ok(view) => {
-            !DatabaseMetadata::read(&view).is_ok_and(|it| it.progress.index == LogIndex::ZERO)
+            Ok(!DatabaseMetadata::read(&view).is_ok_and(|it| it.progress.index == LogIndex::ZERO))
         }
-        Err(error) if error.is_damage() => bytes > NEW_DATABASE_BYTES,
-        Err(source) => {
-            return Err(StartError::Database {
-                path: database,
-                source,
-            });
-        }
-    };
-    Ok(has_entries)
+        Err(error) if error.is_damage() => Ok(bytes > NEW_DATABASE_BYTES),
+        Err(source) => Err(StartError::Database {
+            path: database.into(),
+            source,
+        }),
+    }
 }
 
 /// Keeps any later start from using the log, whose ID a rejoin has replaced.

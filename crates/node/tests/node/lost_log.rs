@@ -150,13 +150,17 @@ fn a_failed_rename_of_the_history_file_does_not_prevent_the_marker() {
 }
 
 /// A directory from etcd or from a restore has no history file. If it counted as empty, it could take part in a bootstrap.
+/// If that of an interrupted first start counted as used, a voter that was just added would ask for another ID.
 #[test]
-fn a_rejoin_that_ends_before_its_new_log_leaves_a_used_directory() {
-    let (disk, config) = (disk(), config());
-    assert!(!has_remains(&disk, &config).expect("reads"));
-    (disk.fs().open(&config.database(), OpenMode::Create)).expect("a database");
-    set_aside(&disk, &config).expect("renames");
-    assert!(has_remains(&disk, &config).expect("reads"));
+fn a_join_that_ends_before_its_new_log_does_not_change_whether_the_directory_is_used() {
+    for (bytes, is_used) in [(100, false), (100_000, true)] {
+        let (disk, config) = (disk(), config());
+        let database = (disk.fs().open(&config.database(), OpenMode::Create)).expect("a file");
+        database.write_at(0, &vec![7; bytes]).expect("writes");
+        assert_eq!(has_remains(&disk, &config).expect("reads"), is_used);
+        set_aside(&disk, &config).expect("renames");
+        assert_eq!(has_remains(&disk, &config).expect("reads"), is_used);
+    }
 }
 
 #[test]
