@@ -1,7 +1,7 @@
 //! The file `history`, which records the IDs and the history of a data directory. See `docs/reference/formats/history.md`.
 //!
 //! The file only keeps members of different histories apart. So a member runs on if it is damaged or cannot be written.
-//! Only a start with `--force-new-cluster` fails if it cannot write the file, and a new member waits while the file says that it
+//! A start fails only if it cannot record `--force-new-cluster` or replace the file of an earlier log, and a new member waits while the file says that it
 //! awaits its mark.
 
 use std::io::{self, ErrorKind};
@@ -94,6 +94,35 @@ pub fn read_identity(disk: &Disk, data_dir: &DataDir) -> io::Result<Option<Ident
     })
 }
 
+/// Gives the files of an earlier log the history of the log that is about to be created, so that no later start finds the old one.
+/// They keep their member ID. Otherwise a start without the new log would take its ID for a used one.
+///
+/// # Errors
+/// The I/O error. The log must not be created.
+pub fn replace_history(
+    disk: &Disk,
+    data_dir: &DataDir,
+    new: Identity,
+    has_joined: bool,
+) -> io::Result<()> {
+    for path in [Some(path(data_dir)), copy_path(data_dir)].iter().flatten() {
+        let Some(old) = read_record(disk, path)? else {
+            continue;
+        };
+        let record = Record {
+            identity: Identity {
+                member_id: old.identity.member_id,
+                ..new
+            },
+            has_joined,
+            awaits_mark: false,
+            fork_term: None,
+        };
+        record_file::write(disk, path, &record, data_dir.no_fsync)?;
+    }
+    Ok(())
+}
+
 /// What recovery has found in the log and the database.
 #[derive(Debug, Clone, Copy)]
 pub struct Found {
@@ -135,13 +164,8 @@ impl HistoryFile {
     /// The file cannot be read.
     pub fn open(disk: &Disk, data_dir: &DataDir, found: Found) -> io::Result<Arc<HistoryFile>> {
         let (saved, mut identity) = (read_record(disk, &path(data_dir))?, found.identity);
-        // A rejoin may have ended between its new log and this file, which then describes the old log.
-        let is_other = |saved: Identity| {
-            found.is_new
-                || (found.last_term == Term::ZERO && saved.member_id != found.identity.member_id)
-        };
-        let earlier = saved
-            .filter(|it| !is_other(it.identity) && it.identity.cluster_id == identity.cluster_id);
+        let earlier =
+            saved.filter(|it| !found.is_new && it.identity.cluster_id == identity.cluster_id);
         let has_joined = found.last_term == Term::ZERO || earlier.is_some_and(|it| it.has_joined);
         let is_untouched = !has_joined && found.last_term == BOOTSTRAP_TERM;
         let sees_beginning = found.applied_term <= BOOTSTRAP_TERM;
@@ -149,7 +173,7 @@ impl HistoryFile {
             identity.history = earlier.identity.history;
         }
         if let Some(copy) = read_copy(disk, data_dir)?
-            && !(is_other(copy) || is_untouched || copy.contradicts(identity))
+            && !(found.is_new || is_untouched || copy.contradicts(identity))
         {
             identity.history = identity.history.completed_by(copy.history);
         }

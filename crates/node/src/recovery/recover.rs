@@ -27,7 +27,7 @@ use ferrite_apply::{AppliedPosition, Applier, Lessor};
 use ferrite_datadir::disk::Disk;
 use ferrite_datadir::engine::{DatabaseView, Engine};
 use ferrite_datadir::fault_marker::Marker;
-use ferrite_datadir::history_file::{Found, HistoryFile, read_identity};
+use ferrite_datadir::history_file::{Found, HistoryFile, read_identity, replace_history};
 use ferrite_datadir::metadata::{DatabaseMetadata, store_term};
 use ferrite_datadir::{damage, defrag, members};
 use ferrite_injected_bugs::rare_branch;
@@ -439,6 +439,8 @@ fn create(
             Vec::new(),
         ),
     };
+    replace_history(disk, &config.directory(), identity, !config.new_cluster)
+        .map_err(io("write the history file in", &config.member_dir()))?;
     // Create the log together with its bootstrap entries. Members found through a discovery service are in no flag,
     // so a restart could not rebuild the entries.
     let wal = Wal::create_with_entries(

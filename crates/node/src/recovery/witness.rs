@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ferrite_datadir::disk::Disk;
 use ferrite_datadir::fault_marker::Marker;
-use ferrite_datadir::history_file::{Found, HistoryFile};
+use ferrite_datadir::history_file::{Found, HistoryFile, replace_history};
 use ferrite_datadir::witness_file::{self, path};
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::history::{EMPTY_REVISION, History};
@@ -100,10 +100,13 @@ pub fn create(
         cluster.id,
         cluster.members.values().filter(|_| bootstraps).cloned(),
     );
+    let lock = lock(disk, config)?;
+    replace_history(disk, &config.directory(), own, !bootstraps)
+        .map_err(io("write the history file in", &config.member_dir()))?;
     let recovered = open(
         disk,
         config,
-        lock(disk, config)?,
+        lock,
         Record::new(own.member_id, known),
         Some((own.history, cluster)),
     )?;

@@ -107,7 +107,7 @@ fn an_interrupted_join_leaves_an_empty_log_without_the_old_history() {
             continue;
         }
         let saved = read_identity(&disk, &config.directory()).expect("the file is read");
-        interrupted += usize::from(saved == Some(old));
+        interrupted += usize::from(saved.is_some_and(|it| it.member_id == old.member_id));
         let again = recover::recover_on(&disk, &config, None).expect("it starts");
         assert_eq!(again.storage.last_index(), LogIndex::ZERO, "{operations}");
         assert_eq!(again.history.identity(), new, "{operations}");
