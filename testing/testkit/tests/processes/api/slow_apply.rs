@@ -36,6 +36,18 @@ pub async fn before_entries(cluster: &Cluster, member: usize, terms: &str) {
     failpoints::set(&address, "beforeApplyOneEntryNormal", terms);
 }
 
+/// Holds the leader's apply stage at a put through `follower`, until the next call of [`before_entries`]. The entries that are
+/// committed meanwhile form one batch.
+async fn hold_apply_stage(cluster: &Cluster, leader: usize, follower: &Client) {
+    cluster
+        .member(leader)
+        .await_log("cluster version is updated")
+        .await;
+    put(&cluster.client(leader), "applied", "v").await;
+    before_entries(cluster, leader, "pause").await;
+    put(follower, "first", "v").await;
+}
+
 /// Returns the links of a member, which can be cut later when it answers no request for its ID.
 async fn links_of(cluster: &Cluster, member: usize) -> Vec<Link> {
     let mut links = Vec::new();
@@ -101,15 +113,11 @@ async fn a_lease_has_its_deadline_in_the_middle_of_a_batch() {
     let _turn = beside_others().await;
     let (cluster, leader, follower) = three_members().await;
     let (slow, quick) = (cluster.client(leader), cluster.client(follower));
-    // The leader applies only what it has synced. The entries that arrive during one sync form a batch.
-    let address = failpoints::address(cluster.member(leader)).await;
-    failpoints::set(&address, "walBeforeSync", r#"1*sleep("1s")"#);
-    let terms = format!(r#"3*sleep("1ms")->{FOR_EVER}"#);
-    before_entries(&cluster, leader, &terms).await;
-    put(&quick, "first", "v").await;
+    hold_apply_stage(&cluster, leader, &quick).await;
     calls::grant(&quick, 1, TTL).await;
     put(&quick, "granted", "v").await;
     put(&quick, "never applied", "v").await;
+    before_entries(&cluster, leader, &format!("2*off->{FOR_EVER}")).await;
     wait_for_key(&slow, "granted").await;
     assert_eq!(renew(&slow, 1).await.expect("a renewal"), TTL);
 }
@@ -122,16 +130,7 @@ async fn clients_are_answered_in_the_middle_of_a_batch() {
     for (is_grant, before_each) in [(true, "off"), (false, r#"sleep("20ms")"#)] {
         let (cluster, leader, follower) = three_members().await;
         let (slow, quick) = (cluster.client(leader), cluster.client(follower));
-        cluster
-            .member(leader)
-            .await_log("cluster version is updated")
-            .await;
-        put(&slow, "applied", "v").await;
-        // The entries that arrive during one sync form a batch.
-        let address = failpoints::address(cluster.member(leader)).await;
-        failpoints::set(&address, "walBeforeSync", "pause");
-        before_entries(&cluster, leader, &format!("2*{before_each}->{FOR_EVER}")).await;
-        put(&quick, "first", "v").await;
+        hold_apply_stage(&cluster, leader, &quick).await;
         let before = calls::status(&quick).await.raft_index;
         let call = tokio::spawn(async move {
             match is_grant {
@@ -147,7 +146,7 @@ async fn clients_are_answered_in_the_middle_of_a_batch() {
             true => calls::delete(&quick, "never applied").await,
             false => _ = put(&quick, "never applied", "v").await,
         }
-        failpoints::set(&address, "walBeforeSync", "off");
+        before_entries(&cluster, leader, &format!("1*{before_each}->{FOR_EVER}")).await;
         call.await.expect("an answer");
     }
 }
