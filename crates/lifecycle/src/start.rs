@@ -9,7 +9,7 @@ use ferrite_proto::MemberId;
 use crate::answer::{Answer, Answers, Program, Request, Running, running_at};
 use crate::directory::Identity;
 use crate::flags::{Flags, token_digest};
-use crate::history::{EMPTY_REVISION, History, has_published};
+use crate::history::{EMPTY_REVISION, History, has_begun, has_published};
 use crate::succession::{Entries, are_related, real_urls, returning_voter, same_urls};
 use crate::wait::{State, Wait};
 
@@ -285,6 +285,14 @@ pub(crate) fn enter(
             if own.cluster_id != cluster.id || !survey.history.continues(own.history) =>
         {
             return Err(Obstacle::OtherDirectory(url.clone()));
+        }
+        // This history has had a publication. A cluster without one may be a second bootstrap, whose mark is not known yet.
+        Directory::Used(Some(own))
+            if own.history.mark.is_some()
+                && survey.history.mark.is_none()
+                && !has_begun(cluster) =>
+        {
+            return Err(Obstacle::NoData);
         }
         Directory::Used(Some(_)) => {}
         _ if !was_added && survey.has_other_token(flags) => {

@@ -1,6 +1,7 @@
-//! What a member with an empty directory concludes from the answers.
+//! What a member without a log concludes from the answers.
 
 use ferrite_lifecycle::answer::{Answer, Answers, Program, Role, Running};
+use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::flags::Flags;
 use ferrite_lifecycle::history::History;
 use ferrite_lifecycle::start::{Directory, Obstacle, Step, decide};
@@ -45,4 +46,42 @@ fn only_the_newest_list_keeps_a_second_witness_out() {
         ]);
         assert_eq!(decide(&flags, Directory::Empty, &answers), expected);
     }
+}
+
+#[test]
+fn a_used_directory_does_not_join_a_second_bootstrap_that_has_no_mark() {
+    let url = |id: u64| format!("http://m{id}:2380");
+    let members = [1, 2].map(|id| Member {
+        id: MemberId(id),
+        peer_urls: vec![url(id)],
+        ..Member::default()
+    });
+    let running = Running {
+        joiner: None,
+        cluster: Cluster::from_members(ClusterId(7), members),
+        history: History::default(),
+        is_untouched: false,
+        program: Program::Ferrite(Role {
+            id: MemberId(1),
+            ..Role::default()
+        }),
+    };
+    let answers = Answers::from([(url(1), Answer::Running(Box::new(running)))]);
+    let step = |mark| {
+        let own = Identity {
+            cluster_id: ClusterId(7),
+            member_id: MemberId(3),
+            history: History {
+                mark,
+                ..History::default()
+            },
+        };
+        decide(
+            &Flags::of_joiner("b", &[url(2)]),
+            Directory::Used(Some(own)),
+            &answers,
+        )
+    };
+    assert!(matches!(step(None), Step::Join(..)));
+    assert_eq!(step(Some(9)), Step::Wait(Obstacle::NoData));
 }
