@@ -164,8 +164,10 @@ impl HistoryFile {
     /// The file cannot be read.
     pub fn open(disk: &Disk, data_dir: &DataDir, found: Found) -> io::Result<Arc<HistoryFile>> {
         let (saved, mut identity) = (read_record(disk, &path(data_dir))?, found.identity);
-        let earlier =
-            saved.filter(|it| !found.is_new && it.identity.cluster_id == identity.cluster_id);
+        // etcd leaves the file in place when it creates a new log.
+        let ids = (identity.cluster_id, identity.member_id);
+        let fits = |it: Identity| !found.is_new && (it.cluster_id, it.member_id) == ids;
+        let earlier = saved.filter(|it| fits(it.identity));
         let has_joined = found.last_term == Term::ZERO || earlier.is_some_and(|it| it.has_joined);
         let is_untouched = !has_joined && found.last_term == BOOTSTRAP_TERM;
         let sees_beginning = found.applied_term <= BOOTSTRAP_TERM;
@@ -173,7 +175,8 @@ impl HistoryFile {
             identity.history = earlier.identity.history;
         }
         if let Some(copy) = read_copy(disk, data_dir)?
-            && !(found.is_new || is_untouched || copy.contradicts(identity))
+            && fits(copy)
+            && !(is_untouched || copy.contradicts(identity))
         {
             identity.history = identity.history.completed_by(copy.history);
         }

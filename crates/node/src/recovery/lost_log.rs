@@ -7,7 +7,6 @@ use ferrite_datadir::disk::Disk;
 use ferrite_datadir::engine::DatabaseView;
 use ferrite_datadir::fault_marker::Marker;
 use ferrite_datadir::files::DAMAGED_SUFFIX;
-use ferrite_datadir::history_file::read_identity;
 use ferrite_datadir::metadata::DatabaseMetadata;
 use ferrite_proto::LogIndex;
 use ferrite_wal::fs::OpenMode;
@@ -26,12 +25,9 @@ const NEW_DATABASE_BYTES: u64 = 4 * 4096;
 pub fn has_remains(disk: &Disk, config: &Config) -> Result<bool, StartError> {
     let marker = Marker::of(disk, &config.directory());
     let is_marked = marker.read().map_err(io("read", marker.path()))?.is_some();
-    // A crash may have come between `set_aside` and the new log. A directory from etcd or from a restore has no identity then.
-    // Neither has one whose first start was interrupted, but the database that it has set aside is empty.
+    // A crash may have come between `set_aside` and the new log.
     let kept = disk.damaged_database(&config.files());
-    let was_set_aside = disk.exists(&kept).map_err(io("open", &kept))?
-        && (!matches!(read_identity(disk, &config.directory()), Ok(None))
-            || has_entries(disk, &kept)?);
+    let was_set_aside = disk.exists(&kept).map_err(io("open", &kept))?;
     Ok(is_marked || was_set_aside || has_entries(disk, &config.database())?)
 }
 
@@ -89,6 +85,7 @@ pub fn set_aside(disk: &Disk, config: &Config) -> Result<(), StartError> {
     let (wal_dir, snap_dir) = (config.wal_dir(), config.snap_dir());
     let mut segments = list(&wal_dir)?;
     segments.retain(|name| name.ends_with(WAL_SUFFIX));
+    let is_used = !segments.is_empty() || has_remains(disk, config)?;
     if !segments.is_empty() {
         mark_replaced(&marker)?;
     }
@@ -97,11 +94,12 @@ pub fn set_aside(disk: &Disk, config: &Config) -> Result<(), StartError> {
         keep(disk, &path, &wal_dir.join(name + DAMAGED_SUFFIX))?;
     }
     let names = list(&snap_dir)?;
-    keep(
-        disk,
-        &config.database(),
-        &disk.damaged_database(&config.files()),
-    )?;
+    let mut kept = disk.damaged_database(&config.files());
+    if !is_used {
+        // An interrupted first start has left this database. Under the usual name, it would make the directory count as used.
+        kept.set_extension(format!("empty{DAMAGED_SUFFIX}"));
+    }
+    keep(disk, &config.database(), &kept)?;
     for name in names
         .iter()
         .filter(|name| name.ends_with(SNAP_SUFFIX) || name.ends_with(SNAP_DB_SUFFIX))

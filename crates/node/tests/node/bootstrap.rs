@@ -84,6 +84,25 @@ fn discovered_members_are_in_the_log_from_its_creation() {
     assert!(without >= 8 && with > 8, "{without} {with}");
 }
 
+/// etcd has created the log, and has left the file of an earlier member.
+#[test]
+fn the_history_file_of_another_member_counts_as_unknown() {
+    let (config, fs) = (config(MET), empty(1));
+    let disk = Disk::with_fs(Arc::new(fs.clone()), SEGMENT_BYTES);
+    let (cluster, own_id) = recover::described(&config, None).expect("valid flags");
+    let mut old = recover::identity(cluster.id, MemberId(7));
+    old.history.mark = Some(9);
+    recover::enter(&disk, &config, &cluster, old, false).expect("the old log");
+    let path = config.member_dir().join("history");
+    let stale = fs.content(&path).expect("a history file");
+    set_aside(&disk, &config).expect("renames");
+    let new = recover::identity(cluster.id, own_id);
+    recover::enter(&disk, &config, &cluster, new, false).expect("the new log");
+    fs.put(&path, &stale);
+    let again = recover::recover_on(&disk, &config, None).expect("it starts");
+    assert_eq!(again.history.identity(), new);
+}
+
 /// The flags say that the cluster is new, and the directory has had another ID. Neither may shape the new log.
 #[test]
 fn an_interrupted_join_leaves_an_empty_log_without_the_old_history() {
