@@ -121,6 +121,19 @@ pub(super) async fn vote(cluster: &Cluster, indexes: &[usize]) -> BTreeSet<u64> 
     members.await.iter().map(|it| it.id).collect()
 }
 
+/// Waits until these members have stored that this many others have `--join`. They do so in their first round with all of them.
+pub(super) async fn know_joiners(cluster: &Cluster, indexes: &[usize], count: usize) {
+    let knows = |at: &usize| {
+        let path = cluster.member(*at).data_dir().join("member/orders");
+        let record = ferrite_datadir::record_file::read::<ferrite_lifecycle::record::Record>(
+            &ferrite_datadir::disk::Disk::real(),
+            &path,
+        );
+        record.is_ok_and(|it| it.is_some_and(|it| it.joiners.len() == count))
+    };
+    ferrite_testkit::wait_until("the members have met", async || indexes.iter().all(knows)).await;
+}
+
 pub(super) async fn three_voters(builder: Builder) -> Cluster {
     let cluster = builder.build();
     start(&cluster, &[0, 1, 2], &["--auto-init"]);

@@ -403,6 +403,8 @@ async fn a_sole_voter_moves_to_the_address_at_which_its_drill_has_grown() {
     start(&cluster, &[1, 2, 3], &[]);
     vote(&cluster, &[2, 1, 3]).await;
     put_until_accepted(&cluster.client(3), "drill").await;
+    // Only from then on do the new voters know of the drill's move.
+    super::by_join::know_joiners(&cluster, &[2, 3], 2).await;
     kill(&cluster, &[1]);
     let url = cluster.member(1).peer_url();
     start_at(&cluster, 0, url, &[]);

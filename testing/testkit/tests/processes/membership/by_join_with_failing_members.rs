@@ -73,6 +73,7 @@ async fn a_member_that_moves_without_its_database_is_listed_and_repaired() {
     let _shared = beside_others().await;
     let cluster = three_voters(machines(3)).await;
     let ids = vote(&cluster, &[0, 1, 2]).await;
+    super::by_join::know_joiners(&cluster, &[0, 1, 2], 2).await;
     cluster.member(2).terminate().await;
     std::fs::remove_file(cluster.member(2).data_dir().join("member/snap/db")).expect("a database");
     start_at(&cluster, 2, &new_url(), &[]);
