@@ -160,7 +160,7 @@ impl SnapDir {
         names.retain(|name| {
             name.ends_with(SNAP_DB_SUFFIX) && parse_snap_index(name).is_some_and(|it| it <= applied)
         });
-        // One file that stays must not keep the others.
+        // A failed removal must not prevent the removal of the other files.
         let outcomes = Vec::from_iter(names.iter().map(|name| self.remove(name)));
         outcomes.into_iter().collect()
     }

@@ -68,7 +68,7 @@ struct TermState {
     committed: LogIndex,
     /// The leader sends only what may be acknowledged.
     leader_decides: bool,
-    /// That leader waits for its own removal, which it does not send.
+    /// The leader has stated that its own removal is held. A leader of Ferrite does not send that entry before its commit.
     is_removal_stated: bool,
     /// The ticks for which the messages of the leader are dropped, so that another member can be elected.
     ignoring_ticks: usize,
@@ -415,8 +415,8 @@ impl Witness {
         let ends_lease = request.context == TRANSFER_CAMPAIGN
             || (self.has_leader_stopped && request.context == EARLY_CAMPAIGN);
         if request.term > self.record.term && self.lease_ticks > 0 && !ends_lease {
-            // Such a leader commits nothing, and no transfer may reach the candidate. The lease must still run out, because
-            // etcd renews the leases of clients without a quorum.
+            // A leader whose removal is held commits nothing, and may be unable to reach the candidate for a transfer.
+            // The leader's lease must run out before the vote, because etcd renews the leases of clients without a quorum.
             if is_current && self.holds_removal() && !injected_bug!("leaving-leader-keeps-witness")
             {
                 self.term.ignoring_ticks = IGNORING_TIMEOUTS * self.election_ticks;

@@ -342,7 +342,7 @@ impl Admission<'_> {
     /// Whether a member waits for nothing but the place of the learner.
     fn has_third(&self) -> bool {
         let mut requests = self.facts.answers.values().filter_map(Answer::request);
-        // A member that rejoins gets the second refusal.
+        // While the learner holds the place, a newcomer is refused with `Busy`, and a member that rejoins with `TooManyLearners`.
         let waits = |request| {
             matches!(
                 self.change_for(request),
