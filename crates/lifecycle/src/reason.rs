@@ -37,11 +37,11 @@ pub enum Reason {
     /// Why a learner is not promoted.
     #[error("{0}")]
     Join(String),
-    /// The witness does not help to remove the leader.
+    /// The witness does not help to commit a change of the voters.
     #[error(
-        "no write passes, because the log holds the removal of the leader, which has the only copy"
+        "no write passes, because the log holds the removal of the leader, which has the only copy, or another change of the voters that needs an absent member"
     )]
-    RemovalOfOnlyCopy,
+    HeldChange,
     /// The member gets messages of another program under the ID of the witness.
     #[error("another program runs under the ID of the witness, and counts for no quorum")]
     FalseWitness,
@@ -116,9 +116,9 @@ impl Reason {
                 State::Join,
                 "The join continues by itself when that is so. To give the learner up, stop it",
             ),
-            Reason::RemovalOfOnlyCopy => (
+            Reason::HeldChange => (
                 State::Quorum,
-                "Start the other member with data. If there is none, stop the leader and run etcdutl recover on it; see docs/start/two-sites.md",
+                "Start the other member with data, or repair the link to it. If there is none, stop the leader and run etcdutl recover on it; see docs/start/two-sites.md",
             ),
             Reason::FalseWitness => (
                 State::Witness,

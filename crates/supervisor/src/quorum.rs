@@ -35,8 +35,8 @@ pub(crate) async fn report(supervisor: Supervisor, node: Node) {
                 .status()
                 .core()
                 .leadership
-                .is_removal_held
-                .then(|| Reason::RemovalOfOnlyCopy.wait()),
+                .is_change_held
+                .then(|| Reason::HeldChange.wait()),
         };
         let has_false_witness = node.status().core().leadership.has_false_witness;
         let wait = wait.or_else(|| has_false_witness.then(|| Reason::FalseWitness.wait()));

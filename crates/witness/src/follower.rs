@@ -68,8 +68,8 @@ struct TermState {
     committed: LogIndex,
     /// The leader sends only what may be acknowledged.
     leader_decides: bool,
-    /// The leader has stated that its own removal is held. A leader of Ferrite does not send that entry before its commit.
-    is_removal_stated: bool,
+    /// The leader has stated that a change of the voters is held. A leader of Ferrite does not send that entry before its commit.
+    is_held_change_stated: bool,
     /// The ticks for which the messages of the leader are dropped, so that another member can be elected.
     ignoring_ticks: usize,
     /// The leader marks emptied entries. One of 0.3.0 does not, and takes a witness that acknowledges late for an absent one.
@@ -89,7 +89,7 @@ impl TermState {
             sent: LogIndex::ZERO,
             committed: index,
             leader_decides: false,
-            is_removal_stated: false,
+            is_held_change_stated: false,
             ignoring_ticks: 0,
             leader_marks: false,
             timing: Timing::new(election_ticks, helps),
@@ -175,13 +175,13 @@ impl Witness {
         self.stale_candidate
     }
 
-    /// Whether it would help its leader to commit, but for the removal of that leader.
-    pub fn holds_removal(&self) -> bool {
+    /// Whether it would help its leader to commit, but for a change of the voters, such as the removal of that leader.
+    pub fn holds_change(&self) -> bool {
         let leader = self.leader();
         let is_held = (self.term.held.changes.iter()).any(|it| wire::removes(it, leader));
         leader != MemberId::NONE
             && self.record.has_one_copy
-            && (is_held || self.term.is_removal_stated)
+            && (is_held || self.term.is_held_change_stated)
     }
 
     /// Returns the messages that may be sent at once.
@@ -415,10 +415,9 @@ impl Witness {
         let ends_lease = request.context == TRANSFER_CAMPAIGN
             || (self.has_leader_stopped && request.context == EARLY_CAMPAIGN);
         if request.term > self.record.term && self.lease_ticks > 0 && !ends_lease {
-            // A leader whose removal is held commits nothing, and may be unable to reach the candidate for a transfer.
+            // A leader with a held change commits nothing, and may be unable to reach the candidate for a transfer.
             // The leader's lease must run out before the vote, because etcd renews the leases of clients without a quorum.
-            if is_current && self.holds_removal() && !injected_bug!("leaving-leader-keeps-witness")
-            {
+            if is_current && self.holds_change() && !injected_bug!("leaving-leader-keeps-witness") {
                 self.term.ignoring_ticks = IGNORING_TIMEOUTS * self.election_ticks;
             }
             return;
@@ -461,7 +460,7 @@ impl Witness {
         self.term.matched = self.term.matched.max(acknowledged);
         if let Some(help) = wire::decision_in(&heartbeat) {
             let has_one_copy = help != Help::None;
-            self.term.is_removal_stated = help == Help::RemovalHeld;
+            self.term.is_held_change_stated = help == Help::ChangeHeld;
             self.term.leader_decides = true;
             // A new leader does not know what the other member lacks until it has committed an entry.
             if has_one_copy || self.record.log.committed.term == self.record.term {

@@ -18,8 +18,9 @@ pub struct Indexes {
     pub copied: LogIndex,
     /// The last entry that the witness's acknowledgement would commit. With more than three voters, that needs a follower's too.
     pub committable: LogIndex,
-    /// An entry that removes the leader, and is not committed.
-    pub own_removal: Option<LogIndex>,
+    /// Whether the log has a change of the voters that the witness must not help to commit. That is the removal of the leader, and
+    /// any change whose new voters are no quorum without a member that lacks it. The witness would refuse its vote to that member.
+    pub has_unfit_change: bool,
     /// Whether the leader is stopping. The witness then does not begin to stand in: the only copy of a write would leave with the
     /// leader, and no other member could be elected.
     pub is_stopping: bool,
@@ -33,8 +34,8 @@ pub enum Help {
     None = 0,
     /// The witness may have helped to commit an entry that the others lack.
     OneCopy = 1,
-    /// The others do not keep up, and the log has the removal of the leader. So the leader commits nothing.
-    RemovalHeld = 2,
+    /// The others do not keep up, and the log has an [unfit change](Indexes::has_unfit_change). So the leader commits nothing.
+    ChangeHeld = 2,
 }
 
 /// The state of one term.
@@ -66,8 +67,8 @@ impl Gate {
         if is_alone && log.synced > log.committed && !self.is_open && !log.is_stopping {
             (self.is_open, self.goal, self.ticks) = (true, log.synced, 0);
         }
-        // With an entry from before the removal, the witness would refuse its vote to the member that must take over.
-        if self.is_open && log.own_removal.is_none() {
+        // With an entry from before the change, the witness would refuse its vote to the member that must take over.
+        if self.is_open && !log.has_unfit_change {
             self.helped = if injected_bug!("witness-gets-unsynced") {
                 log.last
             } else {
@@ -84,10 +85,13 @@ impl Gate {
 
     /// What the leader tells its witness.
     pub fn help(&self, log: Indexes) -> Help {
-        match (self.is_open || log.copied < self.helped, log.own_removal) {
+        match (
+            self.is_open || log.copied < self.helped,
+            log.has_unfit_change,
+        ) {
             (false, _) => Help::None,
-            (true, None) => Help::OneCopy,
-            (true, Some(_)) => Help::RemovalHeld,
+            (true, false) => Help::OneCopy,
+            (true, true) => Help::ChangeHeld,
         }
     }
 }
@@ -104,7 +108,7 @@ mod tests {
             committed: LogIndex(5),
             copied: LogIndex(5),
             committable: LogIndex(last),
-            own_removal: None,
+            has_unfit_change: false,
             is_stopping,
         };
         for is_alone in [false, true] {

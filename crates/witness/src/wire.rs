@@ -93,7 +93,7 @@ pub fn address_to_witness(message: &mut Message, help: Help) {
 pub(crate) fn decision_in(heartbeat: &Message) -> Option<Help> {
     (heartbeat.log_term == FOR_WITNESS).then_some(match heartbeat.index.0 {
         0 => Help::None,
-        2 => Help::RemovalHeld,
+        2 => Help::ChangeHeld,
         _ => Help::OneCopy,
     })
 }
@@ -122,9 +122,14 @@ pub fn removes(entry: &Entry, id: MemberId) -> bool {
 
 /// The member that an entry removes.
 pub fn removed_by(entry: &Entry) -> Option<MemberId> {
-    let is_change = entry.entry_type == EntryType::EntryConfChange as i32;
-    let change = is_change
-        .then(|| ConfChange::decode(entry.data.clone()))?
-        .ok()?;
+    let change = change_in(entry)?;
     (change.change_type == ConfChangeType::ConfChangeRemoveNode as i32).then_some(change.node_id)
+}
+
+/// The change of the membership that an entry holds.
+pub fn change_in(entry: &Entry) -> Option<ConfChange> {
+    let is_change = entry.entry_type == EntryType::EntryConfChange as i32;
+    is_change
+        .then(|| ConfChange::decode(entry.data.clone()))?
+        .ok()
 }

@@ -104,7 +104,7 @@ fn a_witness_that_holds_a_removal_elects_another_member_after_an_election_timeou
     let (log_term, index) = record.last();
     let mut witness = Witness::new(record, "w", 10);
     let mut heartbeat = from_leader(MessageType::MsgHeartbeat);
-    wire::address_to_witness(&mut heartbeat, Help::RemovalHeld);
+    wire::address_to_witness(&mut heartbeat, Help::ChangeHeld);
     let request = Message {
         msg_type: MessageType::MsgPreVote as i32,
         from: MemberId(2),

@@ -59,6 +59,8 @@ struct Sites {
     distance: u64,
     /// The link that is cut, named by the machine which it does not touch.
     cut: Option<usize>,
+    /// The member that gets no messages of the other member.
+    deaf: Option<usize>,
     /// Each message with the round of its arrival and its sender.
     messages: Vec<(u64, usize, Message)>,
     /// The last proposal of the witness. Each of its trials is the same message.
@@ -85,6 +87,7 @@ pub(crate) fn run(seed: u64) -> Report {
         machines: Default::default(),
         witness: None,
         cut: None,
+        deaf: None,
         messages: Vec::new(),
         trial: None,
         acknowledged: Vec::new(),
@@ -155,9 +158,11 @@ impl Sites {
             }
         }
         let leader = self.calm_down()?;
-        match self.rng.below(3) {
+        match self.rng.below(5) {
             0 => self.lose_commit_of_removal(leader),
             1 => self.remove_leader_behind_cut(leader),
+            2 if !self.machines[leader].imitates_etcd => self.remove_deaf_leader(leader),
+            3 if !self.machines[leader].imitates_etcd => self.remove_witness_behind_cut(leader),
             _ => self.remove_leader(leader),
         }
     }
@@ -204,10 +209,13 @@ impl Sites {
         self.propose_own_removal(leader);
         self.ticks(20)?;
         self.start(1 - leader)?;
+        // The order to campaign may arrive before the removal, which is then dropped.
         self.until(CALM_TICKS, "the leader is not removed", |it| {
-            it.has_removed(1 - leader, leader)
+            it.has_removed(1 - leader, leader) || it.leader() == Some(1 - leader)
         })?;
-        self.stop(leader);
+        if self.has_removed(1 - leader, leader) {
+            self.stop(leader);
+        }
         self.writes_go_on("leaders removed beside a witness")
     }
 
@@ -218,6 +226,24 @@ impl Sites {
         self.propose_own_removal(leader);
         self.ticks(DESERTION_TICKS)?;
         self.writes_go_on("leaders removed behind a cut link")
+    }
+
+    /// The other member hears the leader, but its responses are lost. An operator removes the leader.
+    fn remove_deaf_leader(&mut self, leader: usize) -> Outcome {
+        self.deaf = Some(leader);
+        self.ticks(1)?;
+        self.propose_own_removal(leader);
+        self.ticks(DESERTION_TICKS)?;
+        self.writes_go_on("leaders removed behind a one-way link")
+    }
+
+    /// The link between the members fails, and an operator removes the witness. Without it, neither member would have a quorum.
+    fn remove_witness_behind_cut(&mut self, leader: usize) -> Outcome {
+        self.cut = Some(WITNESS);
+        let change = Change::Remove(self.members[WITNESS].id, None);
+        self.push(leader, Input::ProposeConfChange(change.encode()));
+        self.ticks(DESERTION_TICKS)?;
+        self.writes_go_on("witnesses removed behind a cut link")
     }
 
     /// Only the other member stores that the removal of the leader is committed. Both restart, and the witness elects the removed one.
@@ -583,7 +609,8 @@ impl Sites {
                 .members
                 .iter()
                 .position(|it| it.id == id)
-                .filter(|to| self.runs(*to) && self.cut != Some(3 - from - to));
+                .filter(|to| self.runs(*to) && self.cut != Some(3 - from - to))
+                .filter(|to| from == WITNESS || self.deaf != Some(*to));
             // The transport refuses a removed member.
             if to.is_some_and(|to| self.has_removed(to, from)) {
                 continue;

@@ -31,6 +31,8 @@ const MUST_HAPPEN: &[&str] = &[
     "stages held before their report",
     "leaders lost with their last entries",
     "leaders removed behind a cut link",
+    "leaders removed behind a one-way link",
+    "witnesses removed behind a cut link",
     "leaders removed beside a witness",
     "removed members that a witness has elected",
     "machines lost beside a witness",

@@ -50,8 +50,8 @@ pub struct Leadership {
     pub is_early: bool,
     /// Whether this member leads, and has committed entries with the help of a witness that other members lack.
     pub has_one_copy: bool,
-    /// Whether the removal of this leader blocks all writes, because it has the only copy.
-    pub is_removal_held: bool,
+    /// Whether a change of the voters blocks all writes, because the witness must not help this leader to commit it.
+    pub is_change_held: bool,
     /// Whether another program runs under the ID of a witness.
     pub has_false_witness: bool,
     /// Whether a witness refuses its vote for the log of this member.

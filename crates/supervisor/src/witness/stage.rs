@@ -99,8 +99,8 @@ impl WitnessStage {
 
     /// What an operator must know while the witness keeps a member from being elected or removed.
     pub(super) fn wait(&self) -> Option<Wait> {
-        if self.core.holds_removal() {
-            return Some(Reason::RemovalOfOnlyCopy.wait());
+        if self.core.holds_change() {
+            return Some(Reason::HeldChange.wait());
         }
         let id = self
             .core

@@ -151,7 +151,7 @@ impl<R> RaftStage<R> {
             local_reads_safe: self.is_sole_voter_leader(status.hard_state.commit),
             is_early: was_elected_early || self.early_votes.is_active(),
             has_one_copy: self.witnesses.help != Help::None,
-            is_removal_held: self.witnesses.help == Help::RemovalHeld,
+            is_change_held: self.witnesses.help == Help::ChangeHeld,
             has_false_witness: self.witnesses.impostor_ticks > 0,
             is_behind_witness: self.witnesses.is_ahead,
             last_index: status.last_index,

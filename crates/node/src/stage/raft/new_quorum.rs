@@ -3,8 +3,10 @@
 //! etcd's checks count connections, and a member with a hanging disk stays connected. So the change waits until a quorum of the new
 //! voters has stored what was committed at its arrival. Safety does not depend on this check.
 
+use std::collections::BTreeSet;
+
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Message};
-use ferrite_proto::{LogIndex, Term};
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 use super::{Effects, RaftStage};
 use crate::pacing::constants::NEW_QUORUM_TIMEOUTS;
@@ -112,11 +114,8 @@ impl<R> RaftStage<R> {
         if !self.params.strict_reconfig_check || !self.raw.is_leader() || self.is_transferring() {
             return false;
         }
-        let mut voters = self.raw.config().voters.ids();
-        let changes_voters = match ConfChangeType::try_from(change.change_type) {
-            Ok(ConfChangeType::ConfChangeAddNode) => voters.insert(change.node_id),
-            Ok(ConfChangeType::ConfChangeRemoveNode) => voters.remove(&change.node_id),
-            _ => false,
+        let Some(voters) = self.voters_after(change) else {
+            return false;
         };
         let needs_election = !voters.contains(&self.params.id);
         let would_block_election = |id| needs_election && self.has_waiting_database(id);
@@ -124,7 +123,18 @@ impl<R> RaftStage<R> {
         let (current, lagging): (Vec<_>, Vec<_>) = (self.raw.progress())
             .filter(|(id, _)| voters.contains(id))
             .partition(|(id, it)| it.matched >= committed && !would_block_election(*id));
-        changes_voters && !lagging.is_empty() && current.len() <= voters.len() / 2
+        !lagging.is_empty() && current.len() <= voters.len() / 2
+    }
+
+    /// The voters after a change; `None` if they stay the same.
+    pub(super) fn voters_after(&self, change: &ConfChange) -> Option<BTreeSet<MemberId>> {
+        let mut voters = self.raw.config().voters.ids();
+        let changes_voters = match ConfChangeType::try_from(change.change_type) {
+            Ok(ConfChangeType::ConfChangeAddNode) => voters.insert(change.node_id),
+            Ok(ConfChangeType::ConfChangeRemoveNode) => voters.remove(&change.node_id),
+            _ => false,
+        };
+        changes_voters.then_some(voters)
     }
 }
 

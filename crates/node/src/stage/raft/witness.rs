@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use ferrite_membership::Cluster;
-use ferrite_proto::raftpb::{Entry, Message, MessageType};
+use ferrite_proto::raftpb::{ConfChange, Entry, Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::LOCAL_APPEND_THREAD;
 use ferrite_witness::{Gate, Help, Indexes, wire};
 
-use super::RaftStage;
+use super::{Effects, RaftStage};
 
 /// Election timeouts after which a silent impostor is forgotten. One that runs responds or campaigns within two.
 const IMPOSTOR_TIMEOUTS: usize = 3;
@@ -25,6 +25,8 @@ pub(super) struct Witnesses {
     pub(super) stopped: BTreeSet<MemberId>,
     /// The index of the last entry that removes this member.
     pub(super) own_removal: Option<LogIndex>,
+    /// The last change of the membership in the log, and its index.
+    last_change: Option<(LogIndex, ConfChange)>,
     pub(super) help: Help,
     /// A witness has refused this member for its log, and there has been no leader since.
     pub(super) is_ahead: bool,
@@ -58,14 +60,18 @@ impl Witnesses {
 
     /// Notes entries that the log gets. They replace those from their first index on.
     pub(super) fn note_entries(&mut self, entries: &[Entry], own_id: MemberId) {
-        let kept = self
-            .own_removal
-            .filter(|index| entries.first().is_none_or(|first| *index < first.index));
-        self.own_removal = entries
-            .iter()
-            .rfind(|entry| wire::removes(entry, own_id))
-            .map(|entry| entry.index)
-            .or(kept);
+        if let Some(first) = entries.first() {
+            self.own_removal.take_if(|index| *index >= first.index);
+            self.last_change.take_if(|(index, _)| *index >= first.index);
+        }
+        for entry in entries {
+            if let Some(change) = wire::change_in(entry) {
+                self.last_change = Some((entry.index, change));
+            }
+            if wire::removes(entry, own_id) {
+                self.own_removal = Some(entry.index);
+            }
+        }
     }
 }
 
@@ -159,12 +165,34 @@ impl<R> RaftStage<R> {
         }
     }
 
+    /// See [`Indexes::has_unfit_change`]. A voter that is added has no progress, and counts as one that will get the change.
+    fn has_unfit_change(&self, committed: LogIndex) -> bool {
+        let last_change = self.witnesses.last_change.as_ref();
+        let Some((index, change)) = last_change.filter(|(index, _)| *index > committed) else {
+            return false;
+        };
+        self.voters_after(change).is_some_and(|voters| {
+            let lacking = (self.others_with_data())
+                .filter(|(id, matched)| voters.contains(id) && matched < index);
+            !voters.contains(&self.params.id) || lacking.count() >= voters.len().div_ceil(2)
+        })
+    }
+
+    /// The other members with data, learners included, and the last index that each has acknowledged.
+    fn others_with_data(&self) -> impl Iterator<Item = (MemberId, LogIndex)> {
+        (self.raw.progress())
+            .filter(|(id, _)| *id != self.params.id && !self.witnesses.ids.contains(id))
+            .map(|(id, it)| (id, it.matched))
+    }
+
     /// The indexes of a leader whose cluster has a witness.
     fn indexes(&mut self) -> Option<Indexes> {
-        let (raw, witnesses) = (&self.raw, &mut self.witnesses);
-        if witnesses.ids.is_empty() || !raw.is_leader() {
+        if self.witnesses.ids.is_empty() || !self.raw.is_leader() {
             return None;
         }
+        let committed = self.raw.basic_status().hard_state.commit;
+        let has_unfit_change = self.has_unfit_change(committed);
+        let (raw, witnesses) = (&self.raw, &mut self.witnesses);
         if witnesses.gate.1 != raw.term() {
             witnesses.gate = (Gate::default(), raw.term());
         }
@@ -173,7 +201,6 @@ impl<R> RaftStage<R> {
                 .find(|(of, _)| *of == id)
                 .map(|(_, it)| it.matched)
         };
-        let committed = raw.basic_status().hard_state.commit;
         Some(Indexes {
             last: raw.last_index(),
             synced: matched(self.params.id).unwrap_or(committed),
@@ -184,17 +211,43 @@ impl<R> RaftStage<R> {
                 true => Some(raw.last_index()),
                 false => matched(id),
             }),
-            own_removal: witnesses.own_removal.filter(|index| *index > committed),
+            has_unfit_change,
             is_stopping: self.is_stopping,
         })
     }
 
-    pub(super) fn tick_witness(&mut self) {
+    pub(super) fn tick_witness(&mut self, effects: &mut Effects<R>) {
         self.witnesses.impostor_ticks = self.witnesses.impostor_ticks.saturating_sub(1);
         self.witnesses.is_ahead &= !self.knows_leader();
         if let Some(log) = self.indexes() {
             self.witnesses.gate.0.tick(log, self.params.election_ticks);
+            effects.send.extend(self.order_to_silent_voter(log));
         }
+    }
+
+    /// Tells a silent voter to campaign while a held change blocks all writes. That voter may still hear this leader, and would then
+    /// never ask the witness for its vote. Raft's transfer waits for a response.
+    fn order_to_silent_voter(&mut self, log: Indexes) -> Option<Message> {
+        let (stuck_ticks, election_ticks) =
+            (self.databases.stuck_ticks, self.params.election_ticks);
+        let is_due = stuck_ticks >= 2 * election_ticks && stuck_ticks % election_ticks == 0;
+        if self.witnesses.help != Help::ChangeHeld || !is_due || self.is_transferring() {
+            return None;
+        }
+        let (to, _) = self.others_with_data().find(|(id, matched)| {
+            self.raw.config().voters.contains(*id)
+                && !self.is_heard(*id)
+                && *matched >= log.committed
+        })?;
+        let mut order = Message {
+            msg_type: MessageType::MsgTimeoutNow as i32,
+            from: self.params.id,
+            to,
+            term: self.raw.term(),
+            ..Message::default()
+        };
+        self.note_output(&mut order);
+        Some(order)
     }
 
     /// Sends the witness what it may have.

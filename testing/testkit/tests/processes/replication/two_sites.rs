@@ -438,6 +438,26 @@ async fn the_witness_elects_the_other_member_if_a_removed_leader_of_etcd_cannot_
     remove_leader_behind_cut(Etcd).await;
 }
 
+/// With the witness, the leader's site could commit the removal. It would then be too small, and the other site would lack the entry.
+#[tokio::test]
+async fn among_five_voters_the_other_site_takes_over_if_a_removal_would_leave_no_quorum() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder()
+        .kinds(&[Ferrite, Ferrite, Witness, Ferrite, Ferrite])
+        .partitionable()
+        .extra_args(&["--strict-reconfig-check=false"])
+        .start()
+        .await;
+    let id = cluster.link(1, 0).await.from_id;
+    cluster.move_leader(0).await;
+    let client = cluster.client(0);
+    let before = put_until_accepted(&client, "before").await;
+    has_copies(&cluster, 2).await;
+    cluster.cut_links(&[0, 1], &[3, 4]).await;
+    assert!(calls::try_remove_member(&client, id).await.is_err());
+    assert!(put_until_accepted(&cluster.client(3), "after").await > before);
+}
+
 async fn comes_to_lead(cluster: &Cluster, index: usize) {
     wait_until("the preferred member leads", async || {
         cluster.leader().await == index
