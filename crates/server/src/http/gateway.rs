@@ -90,8 +90,8 @@ impl Origin {
         extensions.insert(self.remote.clone());
         if let Some(memory) = self.budget.memory() {
             extensions.insert(Arc::clone(memory));
+            extensions.insert(WholeValues);
         }
-        extensions.insert(WholeValues);
         if let Some(tls) = &self.tls {
             extensions.insert(tls.clone());
         }

@@ -237,19 +237,16 @@ impl<M: Segmented> PartialResponse<M> {
     }
 }
 
-/// Sends the message in pieces that have at most one page of pairs each.
+/// Sends the message in pieces that have at most one page of pairs each. It waits for the call's turn before each page.
 ///
-/// After a failure, padding replaces the remaining pairs of a message that has begun. Go's client reads the status only after a whole
-/// message, and tries another member only if that status says so. The gateway gets no padding, because it converts a message while it
-/// arrives, and would send a document that looks complete.
+/// A message that fails must stay incomplete. jetcd takes a whole message for a success, whatever status follows it.
 async fn send<T>(
     segments: Vec<Segment>,
     store: &Arc<Store>,
     budget: &CallBudget,
     pieces: &mut Pieces<'_, T>,
 ) -> Result<(), Status> {
-    let (mut has_page, mut outcome) = (false, Ok(()));
-    let may_pad = !budget.takes_whole_values();
+    let mut has_page = false;
     for segment in segments {
         let (number, pairs) = match segment {
             Segment::Encoded(bytes) => {
@@ -258,66 +255,29 @@ async fn send<T>(
             }
             Segment::Pairs(number, pairs) => (number, pairs),
         };
-        let end = pieces.position() + pairs.bytes();
-        if outcome.is_ok() {
-            outcome = match send_pairs((number, pairs), store, budget, pieces, &mut has_page).await
-            {
-                Err(Failure::BetweenPairs(cause)) if may_pad && pieces.has_begun() => Err(cause),
-                Err(Failure::BetweenPairs(cause) | Failure::WithinPage(cause)) => {
-                    return Err(cause);
-                }
-                Ok(()) => continue,
-            };
-        }
-        pieces
-            .put_padding(end.saturating_sub(pieces.position()))
-            .await;
-    }
-    pieces.flush().await;
-    outcome
-}
-
-/// Where the pairs of a message have ended early.
-enum Failure {
-    BetweenPairs(Status),
-    /// A page is sent in parts only while memory is scarce.
-    WithinPage(Status),
-}
-
-/// Sends the values of one field. It waits for the call's turn before each page. `has_page` says whether the current piece has one.
-async fn send_pairs<T>(
-    (number, pairs): (u32, Pairs),
-    store: &Arc<Store>,
-    budget: &CallBudget,
-    pieces: &mut Pieces<'_, T>,
-    has_page: &mut bool,
-) -> Result<(), Failure> {
-    // The last piece of the previous range must be counted while this one waits for its list.
-    if *has_page && pairs.count() > 0 {
-        pieces.flush().await;
-    }
-    let sorted = long_reads::sort(store, pairs, budget).await;
-    let (mut pairs, _list) = sorted.map_err(Failure::BetweenPairs)?;
-    while pairs.count() > 0 {
-        if std::mem::replace(has_page, true) {
+        // The last piece of the previous range must be counted while this one waits for its list.
+        if has_page && pairs.count() > 0 {
             pieces.flush().await;
         }
-        budget.wait_for_turn().await;
-        let page = pairs.next_page(store, budget.piece_bytes());
-        let page = page.map_err(|error| Failure::BetweenPairs(unreadable(error)))?;
-        // The call ends at the deadline of its client.
-        let source = Source {
-            store,
-            timeout: std::time::Duration::MAX,
-            unreadable,
-        };
-        let start = pieces.position();
-        let sent = pieces.put_page(source, number, page).await;
-        sent.map_err(|cause| match pieces.position() == start {
-            true => Failure::BetweenPairs(cause),
-            false => Failure::WithinPage(cause),
-        })?;
+        let (mut pairs, _list) = long_reads::sort(store, pairs, budget).await?;
+        while pairs.count() > 0 {
+            if std::mem::replace(&mut has_page, true) {
+                pieces.flush().await;
+            }
+            budget.wait_for_turn().await;
+            let page = pairs
+                .next_page(store, budget.piece_bytes())
+                .map_err(unreadable)?;
+            // The call ends at the deadline of its client.
+            let source = Source {
+                store,
+                timeout: std::time::Duration::MAX,
+                unreadable,
+            };
+            pieces.put_page(source, number, page).await?;
+        }
     }
+    pieces.flush().await;
     Ok(())
 }
 

@@ -32,8 +32,6 @@ pub struct Source<'a> {
 pub struct Pieces<'a, T> {
     /// The next piece. Short fields are appended to it directly.
     pub piece: Vec<u8>,
-    /// The size of the pieces before it.
-    sent_bytes: usize,
     budget: &'a CallBudget,
     /// `None` if the whole message is gathered in `piece`.
     sender: Option<&'a mut ResponseSender<T>>,
@@ -49,21 +47,10 @@ impl<'a, T> Pieces<'a, T> {
     ) -> Self {
         Pieces {
             piece: Vec::new(),
-            sent_bytes: 0,
             budget,
             sender,
             wrap,
         }
-    }
-
-    /// The size of all pieces so far, in bytes.
-    pub fn position(&self) -> usize {
-        self.sent_bytes + self.piece.len()
-    }
-
-    /// Whether a piece was sent.
-    pub fn has_begun(&self) -> bool {
-        self.sent_bytes > 0
     }
 
     /// Sends the current piece.
@@ -71,7 +58,6 @@ impl<'a, T> Pieces<'a, T> {
         if let Some(sender) = &mut self.sender
             && !self.piece.is_empty()
         {
-            self.sent_bytes += self.piece.len();
             sender
                 .send((self.wrap)(std::mem::take(&mut self.piece)))
                 .await;
@@ -93,29 +79,6 @@ impl<'a, T> Pieces<'a, T> {
             let (part, rest) = bytes.split_at(bytes.len().min(self.budget.piece_bytes()));
             self.piece.extend_from_slice(part);
             bytes = rest;
-        }
-    }
-
-    /// Appends a field of this size that no message of the API has, so that clients skip it. Any pair is large enough to be replaced.
-    pub async fn put_padding(&mut self, bytes: usize) {
-        const PADDING_FIELD: u32 = 15;
-        const VARINT_BYTES_MAX: usize = 5;
-        const ZEROS: [u8; 1024] = [0; 1024];
-        if bytes < 2 {
-            return;
-        }
-        // The length may take more bytes than it needs. Otherwise no field would have certain sizes, such as 130.
-        let varint_bytes = VARINT_BYTES_MAX.min(bytes - 1);
-        let mut rest = bytes - 1 - varint_bytes;
-        encode_key(PADDING_FIELD, WireType::LengthDelimited, &mut self.piece);
-        self.piece.extend((0..varint_bytes).map(|at| {
-            let continues = u8::from(at + 1 < varint_bytes) << 7;
-            (rest >> (7 * at)) as u8 & 0x7f | continues
-        }));
-        while rest > 0 {
-            let part = rest.min(ZEROS.len());
-            self.put(&ZEROS[..part]).await;
-            rest -= part;
         }
     }
 

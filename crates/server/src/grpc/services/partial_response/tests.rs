@@ -154,8 +154,8 @@ fn compact_last_pair(store: &Store) {
     assert_eq!(store.stats().garbage, 1);
 }
 
-/// Returns the bytes of a message whose last pair is compacted after its first piece, and the length that it was to have.
-async fn sent_with_late_failure(budget: CallBudget) -> (Vec<u8>, usize) {
+#[tokio::test]
+async fn a_message_that_fails_after_its_first_piece_stays_incomplete() {
     let store = store();
     store.set_spill(ferrite_mvcc::Spill {
         bytes_max: 0,
@@ -163,30 +163,14 @@ async fn sent_with_late_failure(budget: CallBudget) -> (Vec<u8>, usize) {
     });
     let whole = kv::range(&store, &everything()).expect("one read");
     let response = select(&store, &everything()).await;
-    let body = response.into_body(Arc::clone(&store), budget);
+    let body = response.into_body(Arc::clone(&store), CallBudget::default());
     let mut body = body.expect("a body");
     let first = body.frame().await.expect("a frame").expect("no error");
     compact_last_pair(&store);
     let rest = body.collect().await.expect("no error");
     assert_eq!(rest.trailers().expect("trailers")["grpc-status"], "11");
-    let mut received = [first.into_data().expect("data"), rest.to_bytes()].concat();
-    (received.split_off(PREFIX_BYTES), whole.encoded_len())
-}
-
-#[tokio::test]
-async fn a_message_that_fails_after_its_first_piece_is_completed_so_that_the_status_is_read() {
-    let (received, length) = sent_with_late_failure(CallBudget::default()).await;
-    assert_eq!(received.len(), length);
-    let message = RangeResponse::decode(&received[..]).expect("a valid message");
-    assert!((1..KEYS).contains(&message.kvs.len()));
-}
-
-#[tokio::test]
-async fn a_message_for_the_gateway_is_not_completed_after_a_failure() {
-    let mut extensions = http::Extensions::new();
-    extensions.insert(super::super::call_budget::WholeValues);
-    let (received, length) = sent_with_late_failure(CallBudget::within(&extensions)).await;
-    assert!(received.len() < length);
+    let received = first.into_data().expect("data").len() + rest.to_bytes().len();
+    assert!(received < PREFIX_BYTES + whole.encoded_len());
 }
 
 #[tokio::test]
@@ -205,18 +189,6 @@ async fn a_compaction_passes_a_partial_response_which_ends_only_if_space_is_shor
             0 => assert_eq!(code, "11"),
             _ => assert!(message == whole.encode_to_vec()),
         }
-    }
-}
-
-#[tokio::test]
-async fn padding_has_any_size_and_is_skipped() {
-    let budget = CallBudget::default();
-    for bytes in (2..300).chain([16_387, 16_390, 3 << 20]) {
-        let mut pieces = Pieces::new(&budget, None, drop);
-        pieces.put_padding(bytes).await;
-        assert_eq!(pieces.piece.len(), bytes);
-        let decoded = RangeResponse::decode(&pieces.piece[..]);
-        assert_eq!(decoded, Ok(RangeResponse::default()));
     }
 }
 
