@@ -18,9 +18,9 @@ pub struct Indexes {
     pub copied: LogIndex,
     /// The last entry that the witness's acknowledgement would commit. With more than three voters, that needs a follower's too.
     pub committable: LogIndex,
-    /// Whether the log has a change of the voters that the witness must not help to commit. That is the removal of the leader, and
-    /// any change whose new voters are no quorum without a member that lacks it. The witness would refuse its vote to that member.
-    pub has_unfit_change: bool,
+    /// The same for the voters after a change that is in the log and not applied; zero if that change removes the leader.
+    /// With a later entry, the witness would refuse its vote to members without which the new voters are no quorum.
+    pub committable_after_change: Option<LogIndex>,
     /// Whether the leader is stopping. The witness then does not begin to stand in: the only copy of a write would leave with the
     /// leader, and no other member could be elected.
     pub is_stopping: bool,
@@ -34,7 +34,7 @@ pub enum Help {
     None = 0,
     /// The witness may have helped to commit an entry that the others lack.
     OneCopy = 1,
-    /// The others do not keep up, and the log has an [unfit change](Indexes::has_unfit_change). So the leader commits nothing.
+    /// The others do not keep up, and the voters after a change could commit nothing. So the leader commits nothing.
     ChangeHeld = 2,
 }
 
@@ -67,13 +67,14 @@ impl Gate {
         if is_alone && log.synced > log.committed && !self.is_open && !log.is_stopping {
             (self.is_open, self.goal, self.ticks) = (true, log.synced, 0);
         }
-        // With an entry from before the change, the witness would refuse its vote to the member that must take over.
-        if self.is_open && !log.has_unfit_change {
-            self.helped = if injected_bug!("witness-gets-unsynced") {
+        if self.is_open {
+            let sendable = if injected_bug!("witness-gets-unsynced") {
                 log.last
             } else {
                 log.synced.min(log.committable)
             };
+            let after_change = log.committable_after_change.unwrap_or(LogIndex::MAX);
+            self.helped = self.helped.max(sendable.min(after_change));
         }
         self.helped.max(log.committed.min(log.synced))
     }
@@ -85,10 +86,8 @@ impl Gate {
 
     /// What the leader tells its witness.
     pub fn help(&self, log: Indexes) -> Help {
-        match (
-            self.is_open || log.copied < self.helped,
-            log.has_unfit_change,
-        ) {
+        let is_held = (log.committable_after_change).is_some_and(|index| index <= log.committed);
+        match (self.is_open || log.copied < self.helped, is_held) {
             (false, _) => Help::None,
             (true, false) => Help::OneCopy,
             (true, true) => Help::ChangeHeld,
@@ -101,6 +100,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_witness_gets_only_what_the_voters_after_a_change_could_commit_too() {
+        for (after_change, limit, help) in [
+            (None, 9, Help::OneCopy),
+            (Some(7), 7, Help::OneCopy),
+            (Some(5), 5, Help::ChangeHeld),
+            (Some(0), 5, Help::ChangeHeld),
+        ] {
+            let log = Indexes {
+                last: LogIndex(9),
+                synced: LogIndex(9),
+                committed: LogIndex(5),
+                copied: LogIndex(5),
+                committable: LogIndex(9),
+                committable_after_change: after_change.map(LogIndex),
+                is_stopping: false,
+            };
+            let mut gate = Gate::default();
+            assert_eq!((gate.limit(log, true).0, gate.help(log)), (limit, help));
+        }
+    }
+
+    #[test]
     fn the_witness_does_not_begin_to_stand_in_for_a_leader_that_stops() {
         let log = |last, is_stopping| Indexes {
             last: LogIndex(last),
@@ -108,7 +129,7 @@ mod tests {
             committed: LogIndex(5),
             copied: LogIndex(5),
             committable: LogIndex(last),
-            has_unfit_change: false,
+            committable_after_change: None,
             is_stopping,
         };
         for is_alone in [false, true] {

@@ -41,8 +41,9 @@ impl Machine {
             committed: LogIndex(self.committed as u64),
             copied: LogIndex(self.lead.as_ref().map_or(0, |it| it.0.min(self.synced)) as u64),
             committable: LogIndex(self.synced as u64),
-            has_unfit_change: (self.log.iter().position(|it| it.1))
-                .is_some_and(|at| at >= self.committed),
+            committable_after_change: (self.log.iter().position(|it| it.1))
+                .filter(|at| *at >= self.committed)
+                .map(|_| LogIndex::ZERO),
         }
     }
 }

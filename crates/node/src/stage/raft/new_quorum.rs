@@ -25,7 +25,7 @@ pub(super) enum Origin {
 pub(super) struct WaitingChange {
     change: ConfChange,
     origin: Origin,
-    /// The commit index at its arrival.
+    /// The commit index at its arrival, or a later entry that a witness was helping to commit.
     committed: LogIndex,
     /// The term, and raft's index of the last change. If either moves on, the checks of this change are outdated.
     basis: (Term, LogIndex),
@@ -46,7 +46,7 @@ impl<R> RaftStage<R> {
         origin: Origin,
         effects: &mut Effects<R>,
     ) {
-        let committed = self.raw.basic_status().hard_state.commit;
+        let committed = self.committed_or_helped();
         if self.would_block_writes(change) || !self.lacks_new_quorum(change, committed) {
             return self.pass_change(change, origin, effects);
         }

@@ -165,24 +165,34 @@ impl<R> RaftStage<R> {
         }
     }
 
-    /// See [`Indexes::has_unfit_change`]. A voter that is added has no progress, and counts as one that will get the change.
-    fn has_unfit_change(&self, committed: LogIndex) -> bool {
-        let last_change = self.witnesses.last_change.as_ref();
-        let Some((index, change)) = last_change.filter(|(index, _)| *index > committed) else {
-            return false;
+    /// See [`Indexes::committable_after_change`]. A voter that is added has no progress, and counts as one that will get the log.
+    fn committable_after_change(&self) -> Option<LogIndex> {
+        let (index, change) = self.witnesses.last_change.as_ref()?;
+        if *index <= self.raw.basic_status().applied {
+            return None;
+        }
+        let voters = self.voters_after(change)?;
+        if !voters.contains(&self.params.id) {
+            return Some(LogIndex::ZERO);
+        }
+        let reached_by = |voter: &MemberId| {
+            let is_present = *voter == self.params.id || self.witnesses.ids.contains(voter);
+            let progress = (self.raw.progress()).find(|(id, _)| id == voter && !is_present);
+            progress.map_or(LogIndex::MAX, |(_, it)| it.matched)
         };
-        self.voters_after(change).is_some_and(|voters| {
-            let lacking = (self.others_with_data())
-                .filter(|(id, matched)| voters.contains(id) && matched < index);
-            !voters.contains(&self.params.id) || lacking.count() >= voters.len().div_ceil(2)
-        })
+        let mut reached = Vec::from_iter(voters.iter().map(reached_by));
+        reached.sort_unstable();
+        Some(reached[(reached.len() - 1) / 2])
     }
 
-    /// The other members with data, learners included, and the last index that each has acknowledged.
-    fn others_with_data(&self) -> impl Iterator<Item = (MemberId, LogIndex)> {
-        (self.raw.progress())
-            .filter(|(id, _)| *id != self.params.id && !self.witnesses.ids.contains(id))
-            .map(|(id, it)| (id, it.matched))
+    /// For a leader: the last entry that is committed, or that the witness may have.
+    pub(super) fn committed_or_helped(&self) -> LogIndex {
+        let (gate, term) = &self.witnesses.gate;
+        let committed = self.raw.basic_status().hard_state.commit;
+        match *term == self.raw.term() {
+            true => committed.max(gate.helped()),
+            false => committed,
+        }
     }
 
     /// The indexes of a leader whose cluster has a witness.
@@ -191,7 +201,7 @@ impl<R> RaftStage<R> {
             return None;
         }
         let committed = self.raw.basic_status().hard_state.commit;
-        let has_unfit_change = self.has_unfit_change(committed);
+        let committable_after_change = self.committable_after_change();
         let (raw, witnesses) = (&self.raw, &mut self.witnesses);
         if witnesses.gate.1 != raw.term() {
             witnesses.gate = (Gate::default(), raw.term());
@@ -211,7 +221,7 @@ impl<R> RaftStage<R> {
                 true => Some(raw.last_index()),
                 false => matched(id),
             }),
-            has_unfit_change,
+            committable_after_change,
             is_stopping: self.is_stopping,
         })
     }
@@ -221,33 +231,34 @@ impl<R> RaftStage<R> {
         self.witnesses.is_ahead &= !self.knows_leader();
         if let Some(log) = self.indexes() {
             self.witnesses.gate.0.tick(log, self.params.election_ticks);
-            effects.send.extend(self.order_to_silent_voter(log));
+            self.order_silent_voters_to_campaign(effects);
         }
     }
 
-    /// Tells a silent voter to campaign while a held change blocks all writes. That voter may still hear this leader, and would then
+    /// Tells the silent voters to campaign while a held change blocks all writes. They may still hear this leader, and would then
     /// never ask the witness for its vote. Raft's transfer waits for a response.
-    fn order_to_silent_voter(&mut self, log: Indexes) -> Option<Message> {
+    fn order_silent_voters_to_campaign(&mut self, effects: &mut Effects<R>) {
         let (stuck_ticks, election_ticks) =
             (self.databases.stuck_ticks, self.params.election_ticks);
         let is_due = stuck_ticks >= 2 * election_ticks && stuck_ticks % election_ticks == 0;
         if self.witnesses.help != Help::ChangeHeld || !is_due || self.is_transferring() {
-            return None;
+            return;
         }
-        let (to, _) = self.others_with_data().find(|(id, matched)| {
-            self.raw.config().voters.contains(*id)
-                && !self.is_heard(*id)
-                && *matched >= log.committed
-        })?;
-        let mut order = Message {
-            msg_type: MessageType::MsgTimeoutNow as i32,
-            from: self.params.id,
-            to,
-            term: self.raw.term(),
-            ..Message::default()
-        };
-        self.note_output(&mut order);
-        Some(order)
+        let voters = &self.raw.config().voters.ids() - &self.witnesses.ids;
+        for to in voters {
+            if to == self.params.id || self.is_heard(to) {
+                continue;
+            }
+            let mut order = Message {
+                msg_type: MessageType::MsgTimeoutNow as i32,
+                from: self.params.id,
+                to,
+                term: self.raw.term(),
+                ..Message::default()
+            };
+            self.note_output(&mut order);
+            effects.send.push(order);
+        }
     }
 
     /// Sends the witness what it may have.

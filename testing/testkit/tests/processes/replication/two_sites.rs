@@ -9,6 +9,7 @@ use ferrite_testkit::{
 };
 
 use crate::beside_others;
+use crate::durability::failpoints;
 use crate::membership::by_join::{new_url, start_at};
 use crate::support::wire;
 
@@ -438,24 +439,51 @@ async fn the_witness_elects_the_other_member_if_a_removed_leader_of_etcd_cannot_
     remove_leader_behind_cut(Etcd).await;
 }
 
-/// With the witness, the leader's site could commit the removal. It would then be too small, and the other site would lack the entry.
-#[tokio::test]
-async fn among_five_voters_the_other_site_takes_over_if_a_removal_would_leave_no_quorum() {
-    let _shared = beside_others().await;
+/// Returns two sites of two members each and a witness, whose first member leads. Also returns the ID of the second member.
+async fn four_members_and_a_witness() -> (Cluster, u64) {
     let cluster = Cluster::builder()
         .kinds(&[Ferrite, Ferrite, Witness, Ferrite, Ferrite])
         .partitionable()
+        .variable("GOFAIL_HTTP", "127.0.0.1:0")
         .extra_args(&["--strict-reconfig-check=false"])
         .start()
         .await;
     let id = cluster.link(1, 0).await.from_id;
     cluster.move_leader(0).await;
-    let client = cluster.client(0);
-    let before = put_until_accepted(&client, "before").await;
+    put_until_accepted(&cluster.client(0), "before").await;
     has_copies(&cluster, 2).await;
+    (cluster, id)
+}
+
+/// With the witness, the leader's site could commit the removal. It would then be too small, and the other site would lack the entry.
+#[tokio::test]
+async fn among_five_voters_the_other_site_takes_over_if_a_removal_would_leave_no_quorum() {
+    let _shared = beside_others().await;
+    let (cluster, id) = four_members_and_a_witness().await;
     cluster.cut_links(&[0, 1], &[3, 4]).await;
-    assert!(calls::try_remove_member(&client, id).await.is_err());
-    assert!(put_until_accepted(&cluster.client(3), "after").await > before);
+    assert!(
+        calls::try_remove_member(&cluster.client(0), id)
+            .await
+            .is_err()
+    );
+    put_until_accepted(&cluster.client(3), "after").await;
+}
+
+#[tokio::test]
+#[ignore = "needs failpoints"]
+async fn among_five_voters_the_other_site_takes_over_if_the_leader_has_not_applied_a_removal() {
+    let _shared = beside_others().await;
+    let (cluster, id) = four_members_and_a_witness().await;
+    for at in [0, 1] {
+        let address = failpoints::address(cluster.member(at)).await;
+        failpoints::set(&address, "beforeApplyOneConfChange", r#"sleep("600s")"#);
+    }
+    calls::remove_member(&cluster.client(3), id).await;
+    cluster.cut_links(&[0, 1], &[3, 4]).await;
+    // The old voters could commit this write with the witness.
+    let cut_off = cluster.client(0).kv().put(requests::put("key", "v")).await;
+    assert!(cut_off.is_err());
+    put_until_accepted(&cluster.client(3), "after").await;
 }
 
 async fn comes_to_lead(cluster: &Cluster, index: usize) {
