@@ -158,6 +158,7 @@ impl Fs for RealFs {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        File::open(path)?.sync_all()
+        // The empty path is the parent of a relative path with one component.
+        File::open(Path::new(".").join(path))?.sync_all()
     }
 }

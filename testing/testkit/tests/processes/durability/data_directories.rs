@@ -3,9 +3,25 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use ferrite_testkit::{Cluster, run_ferrite, wait_until};
+use ferrite_testkit::{Cluster, ServerKind, TestProcess, run_ferrite, wait_until};
 
 use crate::{beside_others, get, put};
+
+#[tokio::test]
+async fn a_member_starts_again_with_directories_that_are_named_without_a_slash() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().members(1).build();
+    let (program, log) = (ServerKind::Ferrite.server(), cluster.scratch().join("log"));
+    let mut arguments = cluster.member(0).command(ServerKind::Ferrite).split_off(1);
+    arguments.extend(["--data-dir=data".into(), "--wal-dir=wal".into()]);
+    let start = || TestProcess::start(&program, &arguments, &[], &log, "ready to serve client");
+    let first = start().await;
+    put(&cluster.client(0), "key", "v").await;
+    first.terminate().await;
+    assert!(cluster.scratch().join("wal").is_dir());
+    let _second = start().await;
+    assert_eq!(get(&cluster.client(0), "key").await.as_deref(), Some("v"));
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_directory_may_exist_and_hold_other_files() {
