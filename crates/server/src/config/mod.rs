@@ -61,6 +61,8 @@ pub const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(600);
 /// Used for `--auth-token-ttl=0`.
 const TOKEN_TTL_SECONDS: u64 = 300;
+/// The longest life of a token: 100 years. The clock cannot add every duration.
+const TOKEN_TTL_SECONDS_MAX: u64 = 100 * 365 * 86_400;
 /// Interval at which the remaining TTL of leases is recorded.
 const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 /// Used for `--compaction-batch-limit=0`.
@@ -516,7 +518,9 @@ fn node_config(
         peer_write_timeout: values.duration("raft-write-timeout").max(PEER_TIMEOUT_MIN),
         // The caller replaces this when it knows the number of file descriptors.
         peer_connections_max: 100,
-        token_ttl: Duration::from_secs(or("auth-token-ttl", TOKEN_TTL_SECONDS)),
+        token_ttl: Duration::from_secs(
+            or("auth-token-ttl", TOKEN_TTL_SECONDS).min(TOKEN_TTL_SECONDS_MAX),
+        ),
         warn_apply: values.duration("warning-apply-duration"),
         dialer: Dialer::default(),
         maintenance: maintenance_config(values, features)?,

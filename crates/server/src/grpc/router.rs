@@ -173,7 +173,7 @@ impl Services {
             activity: Arc::clone(&parts.activity),
             memory: Arc::clone(&parts.memory),
         };
-        let max = parts.member.node.config().max_request_bytes + RECEIVE_OVERHEAD;
+        let max = (parts.member.node.config().max_request_bytes).saturating_add(RECEIVE_OVERHEAD);
         Services {
             routes: vec![
                 route!(KvServer, kv.clone(), max),

@@ -368,7 +368,7 @@ impl WatchService {
                     let previous = prev_kv.then(|| node.store().previous_values(events.clone()));
                     // The values are pinned, so a compaction may pass meanwhile.
                     stream.load_previous(loaded).await.map_err(ended)?;
-                    let limit = node.config().max_request_bytes + FRAGMENT_OVERHEAD;
+                    let limit = (node.config().max_request_bytes).saturating_add(FRAGMENT_OVERHEAD);
                     let large = LargeEvents {
                         store: node.store(),
                         head,

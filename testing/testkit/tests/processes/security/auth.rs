@@ -919,6 +919,17 @@ async fn unused_tokens_expire() {
     .await;
 }
 
+#[tokio::test]
+async fn a_login_works_with_the_largest_limits_for_tokens_and_requests() {
+    let _turn = beside_others().await;
+    let flags = ["auth-token-ttl", "max-request-bytes"].map(|it| format!("--{it}={}", u64::MAX));
+    let builder = Cluster::builder().extra_args(&[CHEAP, &flags[0], &flags[1]]);
+    let cluster = builder.start().await;
+    switch_on(&cluster.client(0)).await;
+    let root = login(&cluster, 0, "root", "rootpw").await;
+    put(&root, "k").await.expect("the token is valid");
+}
+
 /// Both kinds of member accept the signed tokens of the other. Such a token contains the revision of the users and
 /// roles: after a change it is refused for keys, but still accepted for administration.
 #[tokio::test(flavor = "multi_thread")]
