@@ -209,12 +209,29 @@ impl Disk {
         options: DatabaseOptions,
     ) -> Result<Engine, BoltError> {
         Engine::indexed(
-            self.lock(path, self.cached(options).engine())?,
+            self.lock(path, self.cached(options).engine())?.0,
             self.index_at(index),
         )
     }
 
-    fn lock(&self, path: &Path, options: Options) -> Result<Opening, BoltError> {
+    /// Like [`Disk::open_database`], but returns `None` if it had to wait for another process, which may have changed any file.
+    ///
+    /// # Errors
+    /// The file is damaged or unreadable.
+    pub fn open_unused_database(
+        &self,
+        path: &Path,
+        index: PathBuf,
+        options: DatabaseOptions,
+    ) -> Result<Option<Engine>, BoltError> {
+        match self.lock(path, self.cached(options).engine())? {
+            (_, true) => Ok(None),
+            (opening, false) => Engine::indexed(opening, self.index_at(index)).map(Some),
+        }
+    }
+
+    /// See [`engine::lock`].
+    fn lock(&self, path: &Path, options: Options) -> Result<(Opening, bool), BoltError> {
         let failed = |error| BoltError::Io {
             action: format!("open {}", path.display()),
             source: Arc::new(error),
@@ -224,7 +241,7 @@ impl Disk {
             return engine::lock(path, options);
         }
         let pages = self.pages(path).map_err(failed)?;
-        Opening::on(Arc::new(pages), options)
+        Ok((Opening::on(Arc::new(pages), options)?, false))
     }
 
     /// Renames a received database over the member's own, and its index file too.
@@ -371,7 +388,7 @@ impl Disk {
             cache_bytes: self.cached(options).cache_bytes,
             ..Options::default()
         };
-        Engine::with(Db::with_checksums(self.lock(path, options)?, None)?)
+        Engine::with(Db::with_checksums(self.lock(path, options)?.0, None)?)
     }
 
     fn pages(&self, path: &Path) -> io::Result<Pages> {

@@ -194,7 +194,7 @@ impl Engine {
     /// The file is damaged or unreadable.
     #[cfg(feature = "simulated-disk")]
     pub fn open(path: &Path, options: DatabaseOptions) -> Result<Self, BoltError> {
-        Engine::with(Db::with_checksums(lock(path, options.engine())?, None)?)
+        Engine::with(Db::with_checksums(lock(path, options.engine())?.0, None)?)
     }
 
     /// Opens a file with its index file, and creates missing buckets. If the index file does not describe the last commit, it
@@ -387,15 +387,17 @@ fn abandon_index(location: &Location, error: &io::Error) {
     location.remove();
 }
 
-/// Locks the file at `path`. Waits while another process holds the lock.
-pub(super) fn lock(path: &Path, options: Options) -> Result<Opening, BoltError> {
-    let mut told = false;
-    Opening::at(path, options, |waited| {
+/// Locks the file at `path`. Waits while another process holds the lock, and then returns `true` too.
+pub(super) fn lock(path: &Path, options: Options) -> Result<(Opening, bool), BoltError> {
+    let (mut told, mut has_waited) = (false, false);
+    let opening = Opening::at(path, options, |waited| {
+        has_waited = true;
         if waited >= Duration::from_secs(10) && !std::mem::replace(&mut told, true) {
             tracing::warn!(path = %path.display(), took = ?waited, "db file is flocked by another process, or taking too long");
         }
         true
-    })
+    })?;
+    Ok((opening, has_waited))
 }
 
 fn write_changes(

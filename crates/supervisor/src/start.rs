@@ -66,7 +66,7 @@ pub enum Attempt {
     Witness(Box<RecoveredWitness>),
     /// A step has succeeded, and the next attempt continues.
     Advanced,
-    /// The same for a step of `--join`, which heals nothing.
+    /// The same for a step that heals nothing: one of `--join`, or a wait for another process.
     Negotiated,
     /// The member waits.
     Waits(Wait),
@@ -96,7 +96,10 @@ impl Start<'_> {
         // What the attempt concludes from these directories must not be done to a volume that is mounted meanwhile.
         disk.pin_directories(&config.directory());
         let had_log_directory = config.wal_dir().exists();
-        let attempt = self.attempt_pinned();
+        let attempt = match self.attempt_pinned() {
+            Err(StartError::UsedMeanwhile) => Ok(Attempt::Negotiated),
+            other => other,
+        };
         let is_replaced = disk.check_directories().is_err();
         if attempt.is_err() && !had_log_directory && !is_replaced {
             // An empty directory would be in the way of a restore.

@@ -16,6 +16,9 @@ const AFTER_ETCD: &str = "If etcd was the last to run here and has crashed, star
 /// Why a member cannot start. Nothing on disk was changed, unless the message says so.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
+    /// The start has waited for the lock of the database. What it has read before may be outdated, so it must be repeated.
+    #[error("another process has used the data directory during this start")]
+    UsedMeanwhile,
     /// A directory cannot be created or read.
     #[error("cannot {action} {}: {}", path.display(), go_text::system(source))]
     Io {

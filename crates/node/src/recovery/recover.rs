@@ -190,8 +190,9 @@ pub fn recover_on(
 
 fn open_engine(disk: &Disk, config: &Config) -> Result<Engine, StartError> {
     let path = config.database();
-    disk.open_database(&path, config.files().index(), config.database_options())
-        .map_err(|source| StartError::Database { path, source })
+    disk.open_unused_database(&path, config.files().index(), config.database_options())
+        .map_err(|source| StartError::Database { path, source })?
+        .ok_or(StartError::UsedMeanwhile)
 }
 
 fn read_metadata(config: &Config, engine: &Engine) -> Result<DatabaseMetadata, StartError> {

@@ -192,9 +192,8 @@ async fn a_directory_of_another_member_is_refused() {
 }
 
 /// Like etcd's, the second process waits for the first one to end, and does not take part in the cluster meanwhile.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_directory_that_another_process_uses_is_waited_for() {
-    let _turn = beside_others().await;
+/// Returns two processes on one directory. The first one serves, and the second one waits for it.
+async fn two_processes_on_one_directory() -> Cluster {
     let cluster = Cluster::builder().members(2).build();
     let [first, second] = [0, 1].map(|index| cluster.member(index));
     let alone = format!("--initial-cluster=m0={}", first.peer_url());
@@ -209,6 +208,25 @@ async fn a_directory_that_another_process_uses_is_waited_for() {
     ];
     second.start_once_with(&same);
     second.await_log("flocked by another process").await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_that_has_waited_for_another_process_sees_the_log_fault_of_that_one() {
+    let _turn = beside_others().await;
+    let cluster = two_processes_on_one_directory().await;
+    let [first, second] = [0, 1].map(|index| cluster.member(index));
+    let marker = first.data_dir().join("member/log-fault");
+    std::fs::write(marker, "entries were lost").expect("a marker");
+    first.kill9();
+    assert_eq!(second.exit(WAIT_TIMEOUT).await.code(), Some(78));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_that_another_process_uses_is_waited_for() {
+    let _turn = beside_others().await;
+    let cluster = two_processes_on_one_directory().await;
+    let [first, second] = [0, 1].map(|index| cluster.member(index));
     put(&cluster.client(0), KEY, "still").await;
     assert!(!second.log_contains("ready to serve client requests"));
     first.terminate().await;
