@@ -73,6 +73,10 @@ pub const DATABASE_STALL_TIMEOUTS: usize = 2;
 /// the refusal must come before etcdctl gives up after 5 seconds.
 pub const NEW_QUORUM_TIMEOUTS: usize = 4;
 
+/// Election timeouts after which a leader with a held change tells the other voters to campaign. It is the time in which a witness
+/// elects a member that cannot reach that leader: two until the member asks for a vote, and two until it asks again.
+pub const HELD_CHANGE_TIMEOUTS: usize = 4;
+
 /// An operator's rate lets this much of itself pass at once, so that a client below the rate never waits.
 pub const RATE_BURST: Duration = Duration::from_secs(1);
 /// One request uses up at most this much of a rate, which keeps the arithmetic of times in range.

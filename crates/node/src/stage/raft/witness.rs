@@ -9,6 +9,7 @@ use ferrite_raft::LOCAL_APPEND_THREAD;
 use ferrite_witness::{Gate, Help, Indexes, wire};
 
 use super::{Effects, RaftStage};
+use crate::pacing::constants::HELD_CHANGE_TIMEOUTS;
 
 /// Election timeouts after which a silent impostor is forgotten. One that runs responds or campaigns within two.
 const IMPOSTOR_TIMEOUTS: usize = 3;
@@ -231,24 +232,22 @@ impl<R> RaftStage<R> {
         self.witnesses.is_ahead &= !self.knows_leader();
         if let Some(log) = self.indexes() {
             self.witnesses.gate.0.tick(log, self.params.election_ticks);
-            self.order_silent_voters_to_campaign(effects);
+            self.order_voters_to_campaign(effects);
         }
     }
 
-    /// Tells the silent voters to campaign while a held change blocks all writes. They may still hear this leader, and would then
-    /// never ask the witness for its vote. Raft's transfer waits for a response.
-    fn order_silent_voters_to_campaign(&mut self, effects: &mut Effects<R>) {
-        let (stuck_ticks, election_ticks) =
-            (self.databases.stuck_ticks, self.params.election_ticks);
-        let is_due = stuck_ticks >= 2 * election_ticks && stuck_ticks % election_ticks == 0;
-        if self.witnesses.help != Help::ChangeHeld || !is_due || self.is_transferring() {
+    /// Tells the other voters to campaign while a held change blocks all writes. One that hears this leader would never do so, and may
+    /// reach members that this one does not. Raft's transfer needs a response, which may be lost.
+    fn order_voters_to_campaign(&mut self, effects: &mut Effects<R>) {
+        let stuck_ticks = self.databases.stuck_ticks;
+        let is_due = stuck_ticks > 0
+            && stuck_ticks % (HELD_CHANGE_TIMEOUTS * self.params.election_ticks) == 0;
+        if self.witnesses.help != Help::ChangeHeld || !is_due {
             return;
         }
-        let voters = &self.raw.config().voters.ids() - &self.witnesses.ids;
-        for to in voters {
-            if to == self.params.id || self.is_heard(to) {
-                continue;
-            }
+        let mut others = &self.raw.config().voters.ids() - &self.witnesses.ids;
+        others.remove(&self.params.id);
+        for to in others {
             let mut order = Message {
                 msg_type: MessageType::MsgTimeoutNow as i32,
                 from: self.params.id,

@@ -486,6 +486,23 @@ async fn among_five_voters_the_other_site_takes_over_if_the_leader_has_not_appli
     put_until_accepted(&cluster.client(3), "after").await;
 }
 
+/// Only the second member reaches a quorum of the new voters, and it hears the leader. The last member is behind, and cannot win.
+#[tokio::test]
+async fn among_five_voters_a_leader_with_a_held_change_gives_way_to_its_neighbour() {
+    let _shared = beside_others().await;
+    let (cluster, _) = four_members_and_a_witness().await;
+    let members = calls::members(&cluster.client(0)).await;
+    let witness = members
+        .iter()
+        .find(|it| it.peer_urls == [cluster.member(WITNESS).peer_url()]);
+    cluster.cut_links(&[0], &[4]).await;
+    put_until_accepted(&cluster.client(0), "without the last member").await;
+    cluster.member(3).pause();
+    let client = cluster.client(0);
+    let _any_outcome = calls::try_remove_member(&client, witness.expect("a witness").id).await;
+    put_until_accepted(&cluster.client(1), "after").await;
+}
+
 async fn comes_to_lead(cluster: &Cluster, index: usize) {
     wait_until("the preferred member leads", async || {
         cluster.leader().await == index
