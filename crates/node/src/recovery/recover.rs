@@ -307,13 +307,17 @@ pub fn identity(cluster_id: ClusterId, member_id: MemberId) -> Identity {
     }
 }
 
-/// Whether the log begins with the snapshot of a restore. A bootstrap with a tiny `--snapshot-count` has such a snapshot too, but has
-/// recorded its origin before.
+/// Whether the log begins with the snapshot of a restore. A bootstrap with a tiny `--snapshot-count` has such a snapshot too. But a
+/// restore stores a vote in the first term, and a bootstrap by Ferrite has recorded its origin before.
 fn begins_with_restore(
     disk: &Disk,
     config: &Config,
     record: &walpb::Snapshot,
+    state: &HardState,
 ) -> Result<bool, StartError> {
+    if (state.term, state.vote) == (BOOTSTRAP_TERM, MemberId::NONE) {
+        return Ok(false);
+    }
     let bootstraps = [EMPTY_REVISION, forced_origin(EMPTY_REVISION)].map(Some);
     Ok(record.index > LogIndex::ZERO && !bootstraps.contains(&known_history(disk, config)?.origin))
 }
@@ -656,7 +660,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
     storage.set_hard_state(recovered.hard_state);
     correct_database(config, &engine, &stored, &cluster, progress.term)?;
     let applier = build_applier(config, &engine, member_id, cluster, progress)?;
-    let restored = begins_with_restore(disk, config, &record)?;
+    let restored = begins_with_restore(disk, config, &record, &recovered.hard_state)?;
     let found = found(
         identity(cluster_id, member_id),
         &storage,

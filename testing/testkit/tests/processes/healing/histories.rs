@@ -422,6 +422,22 @@ async fn a_restore_with_a_left_over_force_flag_leaves_one_cluster() {
 }
 
 #[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_snapshot_that_etcd_takes_of_its_bootstrap_is_no_restore() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().members(3).build();
+    let late = cluster.member(2);
+    late.start_as_with(Etcd, &["--snapshot-count=2"]);
+    late.await_log("saved snapshot").await;
+    late.kill9();
+    cluster.members()[..2].iter().for_each(|it| it.start());
+    put_until_accepted(&cluster.client(0), "key").await;
+    late.start_as_with(Ferrite, &[]);
+    late.ready(WAIT_TIMEOUT).await;
+    assert!(get(&cluster.client(2), "key").await.is_some());
+}
+
+#[tokio::test]
 async fn a_log_that_returns_without_its_database_waits_for_it() {
     let _shared = beside_others().await;
     let cluster = Cluster::builder().build();
