@@ -209,7 +209,7 @@ impl Sites {
         self.propose_own_removal(leader);
         self.ticks(20)?;
         self.start(1 - leader)?;
-        // The order to campaign may arrive before the removal, which is then dropped.
+        // The leader steps down meanwhile. If the other member is elected, the removal is dropped.
         self.until(CALM_TICKS, "the leader is not removed", |it| {
             it.has_removed(1 - leader, leader) || it.leader() == Some(1 - leader)
         })?;

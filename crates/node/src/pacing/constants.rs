@@ -72,10 +72,9 @@ pub const DATABASE_STALL_TIMEOUTS: usize = 2;
 /// Election timeouts for which a change of the voters waits for their quorum. A voter of a new leader needs two syncs for its answer, and
 /// the refusal must come before etcdctl gives up after 5 seconds.
 pub const NEW_QUORUM_TIMEOUTS: usize = 4;
-
-/// Election timeouts after which a leader with a held change tells the other voters to campaign. It is the time in which a witness
-/// elects a member that cannot reach that leader: two until the member asks for a vote, and two until it asks again.
-pub const HELD_CHANGE_TIMEOUTS: usize = 4;
+/// Election timeouts for which a leader that has stepped down for a held change does not campaign. Every other voter campaigns within
+/// two, or within three if it has the priority 0.
+pub const HELD_CHANGE_REST_TIMEOUTS: usize = 3;
 
 /// An operator's rate lets this much of itself pass at once, so that a client below the rate never waits.
 pub const RATE_BURST: Duration = Duration::from_secs(1);

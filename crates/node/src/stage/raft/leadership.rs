@@ -181,7 +181,7 @@ impl<R> RaftStage<R> {
         if self.has_witness() && self.witnesses.own_removal > Some(self.leadership.committed) {
             self.hand_over_if_stuck();
         }
-        let gives_way = self.tick_disks() | self.tick_removed_leader();
+        let gives_way = self.tick_disks() | self.tick_removed_leader() | self.tick_held_change();
         (self.raw).set_campaign_allowed(!gives_way && !self.gate.is_held());
         self.early_votes.tick();
         if self.raw.is_leader() && self.excuses_silence() && !self.is_transferring() {

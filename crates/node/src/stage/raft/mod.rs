@@ -686,7 +686,7 @@ impl<R> RaftStage<R> {
     fn tick(&mut self, effects: &mut Effects<R>) {
         self.tick_database();
         self.tick_priority(effects);
-        self.tick_witness(effects);
+        self.tick_witness();
         self.tick_leadership();
         self.tick_unstored(effects);
         self.tick_proposals(effects);

@@ -8,8 +8,8 @@ use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::LOCAL_APPEND_THREAD;
 use ferrite_witness::{Gate, Help, Indexes, wire};
 
-use super::{Effects, RaftStage};
-use crate::pacing::constants::HELD_CHANGE_TIMEOUTS;
+use super::RaftStage;
+use crate::pacing::constants::HELD_CHANGE_REST_TIMEOUTS;
 
 /// Election timeouts after which a silent impostor is forgotten. One that runs responds or campaigns within two.
 const IMPOSTOR_TIMEOUTS: usize = 3;
@@ -28,6 +28,8 @@ pub(super) struct Witnesses {
     pub(super) own_removal: Option<LogIndex>,
     /// The last change of the membership in the log, and its index.
     last_change: Option<(LogIndex, ConfChange)>,
+    /// The ticks for which this member does not campaign, because it could not commit that change as the leader.
+    resting_ticks: usize,
     pub(super) help: Help,
     /// A witness has refused this member for its log, and there has been no leader since.
     pub(super) is_ahead: bool,
@@ -166,13 +168,17 @@ impl<R> RaftStage<R> {
         }
     }
 
-    /// See [`Indexes::committable_after_change`]. A voter that is added has no progress, and counts as one that will get the log.
-    fn committable_after_change(&self) -> Option<LogIndex> {
+    fn voters_after_unapplied_change(&self) -> Option<BTreeSet<MemberId>> {
         let (index, change) = self.witnesses.last_change.as_ref()?;
         if *index <= self.raw.basic_status().applied {
             return None;
         }
-        let voters = self.voters_after(change)?;
+        self.voters_after(change)
+    }
+
+    /// See [`Indexes::committable_after_change`]. A voter that is added has no progress, and counts as one that will get the log.
+    fn committable_after_change(&self) -> Option<LogIndex> {
+        let voters = self.voters_after_unapplied_change()?;
         if !voters.contains(&self.params.id) {
             return Some(LogIndex::ZERO);
         }
@@ -227,37 +233,33 @@ impl<R> RaftStage<R> {
         })
     }
 
-    pub(super) fn tick_witness(&mut self, effects: &mut Effects<R>) {
+    pub(super) fn tick_witness(&mut self) {
         self.witnesses.impostor_ticks = self.witnesses.impostor_ticks.saturating_sub(1);
         self.witnesses.is_ahead &= !self.knows_leader();
         if let Some(log) = self.indexes() {
             self.witnesses.gate.0.tick(log, self.params.election_ticks);
-            self.order_voters_to_campaign(effects);
         }
     }
 
-    /// Tells the other voters to campaign while a held change blocks all writes. One that hears this leader would never do so, and may
-    /// reach members that this one does not. Raft's transfer needs a response, which may be lost.
-    fn order_voters_to_campaign(&mut self, effects: &mut Effects<R>) {
-        let stuck_ticks = self.databases.stuck_ticks;
-        let is_due = stuck_ticks > 0
-            && stuck_ticks % (HELD_CHANGE_TIMEOUTS * self.params.election_ticks) == 0;
-        if self.witnesses.help != Help::ChangeHeld || !is_due {
-            return;
-        }
-        let mut others = &self.raw.config().voters.ids() - &self.witnesses.ids;
-        others.remove(&self.params.id);
-        for to in others {
-            let mut order = Message {
-                msg_type: MessageType::MsgTimeoutNow as i32,
-                from: self.params.id,
-                to,
-                term: self.raw.term(),
-                ..Message::default()
-            };
-            self.note_output(&mut order);
-            effects.send.push(order);
-        }
+    /// Counts a tick. Returns whether this member leaves the leadership to others, because it has held a change and has heard no quorum
+    /// of the new voters. It would have lost its quorum if it had committed that change, and another member may reach one.
+    pub(super) fn tick_held_change(&mut self) -> bool {
+        let election_ticks = self.params.election_ticks;
+        let is_present = |id: &&MemberId| {
+            **id == self.params.id
+                || self.is_heard(**id)
+                || self.raw.progress().all(|(of, _)| of != **id)
+        };
+        let gives_way = self.witnesses.help == Help::ChangeHeld
+            && self.databases.stuck_ticks >= 2 * election_ticks
+            && (self.voters_after_unapplied_change())
+                .is_some_and(|voters| voters.iter().filter(is_present).count() <= voters.len() / 2);
+        let ticks = &mut self.witnesses.resting_ticks;
+        *ticks = match gives_way {
+            true => HELD_CHANGE_REST_TIMEOUTS * election_ticks,
+            false => ticks.saturating_sub(1),
+        };
+        *ticks > 0
     }
 
     /// Sends the witness what it may have.
