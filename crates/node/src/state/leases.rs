@@ -277,9 +277,15 @@ impl LeaseManager {
             return RenewalOutcome::NotPrimary;
         }
         let ttl_seconds = lives.map_or(0, |lives| lives.ttl_seconds);
-        match lives.map_or(Renewal::NotFound, |_| {
+        let was_due = state.expiry.next_due();
+        let renewal = lives.map_or(Renewal::NotFound, |_| {
             state.expiry.renew(id, ttl_seconds, now)
-        }) {
+        });
+        // A renewal takes back the time that a new leader has added.
+        if state.expiry.next_due() < was_due {
+            self.wake.notify_one();
+        }
+        match renewal {
             Renewal::Renewed if may_renew => RenewalOutcome::Renewed(ttl_seconds),
             Renewal::NotFound if has_read || injected_bug!("lease-missing-without-read") => {
                 RenewalOutcome::NotFound
@@ -374,28 +380,51 @@ mod tests {
     use crate::state::status::Leadership;
     use ferrite_datadir::disk::Disk;
 
-    #[test]
-    fn a_leader_that_has_skipped_entries_answers_for_no_lease_until_its_next_term() {
+    /// Returns the manager of lease 1, which has a TTL of 600 s and this checkpoint.
+    fn with_one_lease(checkpoint_seconds: i64, now: Instant) -> LeaseManager {
         let directory = tempfile::tempdir().expect("a directory");
         let config = crate::config::tests::alone(directory.path());
         std::fs::create_dir_all(config.snap_dir()).expect("the directories");
         let recovered = crate::recovery::recover::recover_on(&Disk::real(), &config, None)
             .expect("a new member");
-        let (applier, now) = (&recovered.applier, Instant::now());
+        let applier = &recovered.applier;
         let mut lessor = ferrite_lease::Lessor::load(applier.backend(), 1).expect("no leases");
         lessor.grant(1, 600, applier.backend());
-        lessor.checkpoint(1, 20, true, applier.backend());
-        let status = Arc::new(Status::new(now));
-        let applied = Arc::new(AppliedState::new(applier));
-        let leases = LeaseManager::new(lessor.view(), applied, Arc::clone(&status), &config, now);
+        lessor.checkpoint(1, checkpoint_seconds, true, applier.backend());
+        let (status, applied) = (Status::new(now), AppliedState::new(applier));
+        LeaseManager::new(lessor.view(), applied.into(), status.into(), &config, now)
+    }
+
+    fn lead(leases: &LeaseManager, term: Term, now: Instant) {
+        let leadership = Leadership {
+            is_leader: true,
+            term,
+            ..Leadership::default()
+        };
+        leases.status.publish(&leadership, now);
+        leases.follow(LeaseChange::FirstCommitInTerm(term), now);
+    }
+
+    #[test]
+    fn a_renewal_wakes_the_expiry_only_if_it_makes_the_first_deadline_earlier() {
+        let now = Instant::now();
+        let leases = with_one_lease(0, now);
+        let is_woken = || std::pin::pin!(leases.wake.notified()).enable();
+        lead(&leases, Term(2), now);
+        assert!(is_woken());
+        for (seconds, wakes) in [(0, true), (1, false)] {
+            let renewal = leases.try_renew(1, true, now + Duration::from_secs(seconds));
+            assert!(matches!(renewal, RenewalOutcome::Renewed(600)));
+            assert_eq!(is_woken(), wakes);
+        }
+    }
+
+    #[test]
+    fn a_leader_that_has_skipped_entries_answers_for_no_lease_until_its_next_term() {
+        let now = Instant::now();
+        let leases = with_one_lease(20, now);
         let after_empty_entry = |term| {
-            let leadership = Leadership {
-                is_leader: true,
-                term,
-                ..Leadership::default()
-            };
-            status.publish(&leadership, now);
-            leases.follow(LeaseChange::FirstCommitInTerm(term), now);
+            lead(&leases, term, now);
             let lives = leases.time_to_live(1, false, now);
             lives.map(|it| it.expect("the lease").remaining_seconds)
         };
