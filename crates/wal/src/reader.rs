@@ -601,6 +601,18 @@ pub(crate) fn metadata(fs: &dyn Fs, dir: &Path) -> Option<etcdserverpb::Metadata
     })
 }
 
+/// The first hard state of the oldest segment, if it can be read.
+pub(crate) fn first_hard_state(fs: &dyn Fs, dir: &Path) -> Option<raftpb::HardState> {
+    let all = segments(fs, dir).ok()?;
+    let mut reader = LogReader::open(fs, dir, all.get(..1)?).ok()?;
+    loop {
+        let item = reader.next().ok()??;
+        if item.record.kind == record::STATE {
+            return item.message("hard state").ok();
+        }
+    }
+}
+
 /// The highest snapshot record that counts. Reads only as many segments from the end of the log as that takes.
 pub(crate) fn newest_valid_snapshot(
     fs: &dyn Fs,

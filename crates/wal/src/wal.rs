@@ -335,6 +335,12 @@ impl Wal {
         reader::metadata(&RealFs, dir)
     }
 
+    /// The first hard state in the log, if it can be read.
+    #[must_use]
+    pub fn first_hard_state_on(fs: &dyn Fs, dir: &Path) -> Option<raftpb::HardState> {
+        reader::first_hard_state(fs, dir)
+    }
+
     /// The snapshot records from which the log can be read to its end, oldest first. Changes nothing on disk.
     pub fn valid_snapshots_on(fs: &dyn Fs, dir: &Path) -> Result<Vec<walpb::Snapshot>, Error> {
         reader::valid_snapshots(fs, dir)

@@ -33,9 +33,7 @@ use ferrite_datadir::{damage, defrag, members};
 use ferrite_injected_bugs::rare_branch;
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::flags::{Taken, check_unused};
-use ferrite_lifecycle::history::{
-    EMPTY_REVISION, History, forced_origin, has_published, origin_of,
-};
+use ferrite_lifecycle::history::{History, forced_origin, has_published, origin_of};
 use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
 use ferrite_membership::{
     Cluster, ClusterId, Member, Version, conf_change_for_bootstrap, initial, parse_initial_cluster,
@@ -307,19 +305,12 @@ pub fn identity(cluster_id: ClusterId, member_id: MemberId) -> Identity {
     }
 }
 
-/// Whether the log begins with the snapshot of a restore. A bootstrap with a tiny `--snapshot-count` has such a snapshot too. But a
-/// restore stores a vote in the first term, and a bootstrap by Ferrite has recorded its origin before.
-fn begins_with_restore(
-    disk: &Disk,
-    config: &Config,
-    record: &walpb::Snapshot,
-    state: &HardState,
-) -> Result<bool, StartError> {
-    if (state.term, state.vote) == (BOOTSTRAP_TERM, MemberId::NONE) {
-        return Ok(false);
-    }
-    let bootstraps = [EMPTY_REVISION, forced_origin(EMPTY_REVISION)].map(Some);
-    Ok(record.index > LogIndex::ZERO && !bootstraps.contains(&known_history(disk, config)?.origin))
+/// Whether the log begins with the snapshot of a restore. A bootstrap with a tiny `--snapshot-count` has such a snapshot too, but only
+/// a restore has a vote in its first hard state.
+fn begins_with_restore(disk: &Disk, config: &Config, record: &walpb::Snapshot) -> bool {
+    record.term == BOOTSTRAP_TERM
+        && Wal::first_hard_state_on(&**disk.fs(), &config.wal_dir())
+            .is_none_or(|state| state.vote != MemberId::NONE)
 }
 
 /// Whether the ID `own` follows from the flags, and `cluster` does not show it as published. The ID of an added member never repeats.
@@ -660,7 +651,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
     storage.set_hard_state(recovered.hard_state);
     correct_database(config, &engine, &stored, &cluster, progress.term)?;
     let applier = build_applier(config, &engine, member_id, cluster, progress)?;
-    let restored = begins_with_restore(disk, config, &record, &recovered.hard_state)?;
+    let restored = begins_with_restore(disk, config, &record);
     let found = found(
         identity(cluster_id, member_id),
         &storage,

@@ -427,8 +427,9 @@ async fn a_snapshot_that_etcd_takes_of_its_bootstrap_is_no_restore() {
     let _shared = beside_others().await;
     let cluster = Cluster::builder().members(3).build();
     let late = cluster.member(2);
-    late.start_as_with(Etcd, &["--snapshot-count=2"]);
+    late.start_as_with(Etcd, &["--snapshot-count=2", "--pre-vote=false"]);
     late.await_log("saved snapshot").await;
+    late.await_log("became candidate at term 3").await;
     late.kill9();
     cluster.members()[..2].iter().for_each(|it| it.start());
     put_until_accepted(&cluster.client(0), "key").await;
