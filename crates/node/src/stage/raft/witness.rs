@@ -28,6 +28,8 @@ pub(super) struct Witnesses {
     pub(super) own_removal: Option<LogIndex>,
     /// The last change of the membership in the log, and its index.
     last_change: Option<(LogIndex, ConfChange)>,
+    /// The ticks for which that change has been held, and no quorum of its voters has been active.
+    silent_ticks: usize,
     /// The ticks for which this member does not campaign, because it could not commit that change as the leader.
     resting_ticks: usize,
     pub(super) help: Help,
@@ -241,25 +243,29 @@ impl<R> RaftStage<R> {
         }
     }
 
-    /// Counts a tick. Returns whether this member leaves the leadership to others, because it has held a change and has heard no quorum
-    /// of the new voters. It would have lost its quorum if it had committed that change, and another member may reach one.
+    /// Counts a tick. Returns whether this member leaves the leadership to others, one of which may reach more members.
+    ///
+    /// This is raft's check of the quorum, for the voters after a held change. So a leader steps down only if it would after the commit.
     pub(super) fn tick_held_change(&mut self) -> bool {
-        let election_ticks = self.params.election_ticks;
-        let is_present = |id: &&MemberId| {
-            **id == self.params.id
-                || self.is_heard(**id)
-                || self.raw.progress().all(|(of, _)| of != **id)
+        let is_silent = |voter: &&MemberId| {
+            **voter != self.params.id
+                && (self.raw.progress()).any(|(id, it)| id == **voter && !it.recent_active)
         };
-        let gives_way = self.witnesses.help == Help::ChangeHeld
-            && self.databases.stuck_ticks >= 2 * election_ticks
-            && (self.voters_after_unapplied_change())
-                .is_some_and(|voters| voters.iter().filter(is_present).count() <= voters.len() / 2);
-        let ticks = &mut self.witnesses.resting_ticks;
-        *ticks = match gives_way {
+        let lacks_quorum = self.witnesses.help == Help::ChangeHeld
+            && (self.voters_after_unapplied_change()).is_some_and(|voters| {
+                voters.iter().filter(is_silent).count() >= voters.len().div_ceil(2)
+            });
+        let (state, election_ticks) = (&mut self.witnesses, self.params.election_ticks);
+        state.silent_ticks = if lacks_quorum {
+            state.silent_ticks + 1
+        } else {
+            0
+        };
+        state.resting_ticks = match state.silent_ticks >= election_ticks {
             true => HELD_CHANGE_REST_TIMEOUTS * election_ticks,
-            false => ticks.saturating_sub(1),
+            false => state.resting_ticks.saturating_sub(1),
         };
-        *ticks > 0
+        state.resting_ticks > 0
     }
 
     /// Sends the witness what it may have.

@@ -310,6 +310,37 @@ async fn a_learner_is_promoted_through_a_follower_in_a_mixed_cluster() {
     );
 }
 
+/// The promotion is held until the learner has stored it. The learner answers heartbeats meanwhile, so the leader keeps its term.
+#[tokio::test(flavor = "multi_thread")]
+async fn beside_a_witness_a_leader_waits_for_the_slow_learner_that_it_promotes() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder()
+        .kinds(&[
+            ServerKind::Ferrite,
+            ServerKind::Ferrite,
+            ServerKind::Witness,
+            ServerKind::Ferrite,
+        ])
+        .sync_time(Duration::ZERO)
+        .extra_args(&["--strict-reconfig-check=false"])
+        .build();
+    found(&cluster, 3).await;
+    cluster.move_leader(0).await;
+    let id = add(&cluster, &[0], 3, true).await;
+    let learner = cluster.member(3);
+    learner.start_once_with(&["--initial-cluster-state=existing".into()]);
+    learner.ready(WAIT_TIMEOUT).await;
+    let client = patient(&cluster, 0);
+    let term = async || client.status().await.expect("a status").raft_term;
+    let before = term().await;
+    learner.set_sync_time(Duration::from_secs(5));
+    cluster.member(1).kill9();
+    let promotion = pb::MemberPromoteRequest { id };
+    let promoted = client.cluster().member_promote(promotion).await;
+    promoted.expect("a promotion");
+    assert_eq!(term().await, before);
+}
+
 /// The leader has committed a promotion, and has not applied it. It then hands over or is killed. A killed one was asked through a follower.
 async fn promotion_outlives_its_leader(is_killed: bool) {
     let cluster = with_failpoints(3).election_ms(STABLE_ELECTION_MS).build();
