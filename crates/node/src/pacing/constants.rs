@@ -72,9 +72,6 @@ pub const DATABASE_STALL_TIMEOUTS: usize = 2;
 /// Election timeouts for which a change of the voters waits for their quorum. A voter of a new leader needs two syncs for its answer, and
 /// the refusal must come before etcdctl gives up after 5 seconds.
 pub const NEW_QUORUM_TIMEOUTS: usize = 4;
-/// Election timeouts for which a leader that has stepped down for a held change does not campaign. Every other voter campaigns within
-/// two, or within three if it has the priority 0.
-pub const HELD_CHANGE_REST_TIMEOUTS: usize = 3;
 
 /// An operator's rate lets this much of itself pass at once, so that a client below the rate never waits.
 pub const RATE_BURST: Duration = Duration::from_secs(1);

@@ -63,7 +63,7 @@ pub(super) struct Priorities {
     committed: [LogIndex; 2],
     /// The tick until which this member states the priority 0, because it has given the leadership up.
     yields_until: usize,
-    /// The tick until which this member states the priority 0 and campaigns late, because it has failed a trial.
+    /// The tick until which this member states the priority 0 and campaigns late, because it has failed a trial, or has led with a held change.
     demoted_until: usize,
     /// The tick until which this member leads in spite of the priority 0, because it has asked for that to change the membership.
     stays_until: usize,
@@ -93,8 +93,8 @@ impl<R> RaftStage<R> {
         self.priorities.stays_until = self.priorities.now + self.transfer_interval();
     }
 
-    /// Keeps other leaders from handing over to this member until its next trial has ended.
-    fn note_failed_trial(&mut self) {
+    /// Makes this member campaign late, and keeps other leaders from handing over to it until its next trial has ended.
+    pub(super) fn demote(&mut self) {
         let ticks = self.transfer_debt().max(2 * self.transfer_interval());
         self.priorities.demoted_until = self.priorities.now + ticks;
     }
@@ -127,7 +127,7 @@ impl<R> RaftStage<R> {
             .debts
             .insert(self.params.id, self.priorities.now + ticks);
         if !self.is_within_rate(self.params.id) {
-            self.note_failed_trial();
+            self.demote();
         }
     }
 
@@ -220,7 +220,7 @@ impl<R> RaftStage<R> {
         (self.priorities.followers.get(&id)).is_some_and(|it| it.heard_ticks > 0)
     }
 
-    /// Whether this member has failed a trial or is stopping, and therefore counts as one with the priority 0.
+    /// Whether this member is demoted or is stopping, and therefore counts as one with the priority 0.
     fn is_demoted(&self) -> bool {
         self.priorities.now < self.priorities.demoted_until || self.is_stopping
     }
@@ -305,7 +305,7 @@ impl<R> RaftStage<R> {
         }
         if asks || ticks == 0 || ticks >= 2 * self.steady_ticks() {
             if was_padding && !asks {
-                self.note_failed_trial();
+                self.demote();
                 effects.has_failed_trial = true;
             }
             return self.priorities.end_trial();

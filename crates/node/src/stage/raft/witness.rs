@@ -9,7 +9,6 @@ use ferrite_raft::LOCAL_APPEND_THREAD;
 use ferrite_witness::{Gate, Help, Indexes, wire};
 
 use super::RaftStage;
-use crate::pacing::constants::HELD_CHANGE_REST_TIMEOUTS;
 
 /// Election timeouts after which a silent impostor is forgotten. One that runs responds or campaigns within two.
 const IMPOSTOR_TIMEOUTS: usize = 3;
@@ -30,8 +29,6 @@ pub(super) struct Witnesses {
     last_change: Option<(LogIndex, ConfChange)>,
     /// The ticks for which that change has been held, and no quorum of its voters has been active.
     silent_ticks: usize,
-    /// The ticks for which this member does not campaign, because it could not commit that change as the leader.
-    resting_ticks: usize,
     pub(super) help: Help,
     /// A witness has refused this member for its log, and there has been no leader since.
     pub(super) is_ahead: bool,
@@ -243,7 +240,7 @@ impl<R> RaftStage<R> {
         }
     }
 
-    /// Counts a tick. Returns whether this member leaves the leadership to others, one of which may reach more members.
+    /// Counts a tick. Returns whether this leader steps down. It then campaigns late, because another member may reach more voters.
     ///
     /// This is raft's check of the quorum, for the voters after a held change. So a leader steps down only if it would after the commit.
     pub(super) fn tick_held_change(&mut self) -> bool {
@@ -261,11 +258,11 @@ impl<R> RaftStage<R> {
         } else {
             0
         };
-        state.resting_ticks = match state.silent_ticks >= election_ticks {
-            true => HELD_CHANGE_REST_TIMEOUTS * election_ticks,
-            false => state.resting_ticks.saturating_sub(1),
-        };
-        state.resting_ticks > 0
+        let steps_down = state.silent_ticks >= election_ticks;
+        if steps_down {
+            self.demote();
+        }
+        steps_down
     }
 
     /// Sends the witness what it may have.
