@@ -97,6 +97,8 @@ impl<R> RaftStage<R> {
     pub(super) fn demote(&mut self) {
         let ticks = self.transfer_debt().max(2 * self.transfer_interval());
         self.priorities.demoted_until = self.priorities.now + ticks;
+        // A former leader must not count as the only successor of the member that led before it.
+        self.priorities.followed = MemberId::NONE;
     }
 
     fn transfer_interval(&self) -> usize {
