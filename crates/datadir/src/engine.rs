@@ -387,7 +387,7 @@ fn abandon_index(location: &Location, error: &io::Error) {
     location.remove();
 }
 
-/// Locks the file at `path`. Waits while another process holds the lock, and then returns `true` too.
+/// Locks the file at `path`. Waits while another process holds the lock. The second result says whether it had to wait.
 pub(super) fn lock(path: &Path, options: Options) -> Result<(Opening, bool), BoltError> {
     let (mut told, mut has_waited) = (false, false);
     let opening = Opening::at(path, options, |waited| {

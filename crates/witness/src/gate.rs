@@ -18,7 +18,7 @@ pub struct Indexes {
     pub copied: LogIndex,
     /// The last entry that the witness's acknowledgement would commit. With more than three voters, that needs a follower's too.
     pub committable: LogIndex,
-    /// The same for the voters after a change that is in the log and not applied; zero if that change removes the leader.
+    /// Like `committable`, for the voters after a change that is in the log and not applied. It is zero if that change removes the leader.
     /// With a later entry, the witness would refuse its vote to members without which the new voters are no quorum.
     pub committable_after_change: Option<LogIndex>,
     /// Whether the leader is stopping. The witness then does not begin to stand in: the only copy of a write would leave with the

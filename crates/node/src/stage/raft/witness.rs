@@ -27,7 +27,7 @@ pub(super) struct Witnesses {
     pub(super) own_removal: Option<LogIndex>,
     /// The last change of the membership in the log, and its index.
     last_change: Option<(LogIndex, ConfChange)>,
-    /// The ticks for which that change has been held, and no quorum of its voters has been active.
+    /// The ticks for which this leader has held that change without hearing a quorum of the new voters.
     silent_ticks: usize,
     pub(super) help: Help,
     /// A witness has refused this member for its log, and there has been no leader since.
