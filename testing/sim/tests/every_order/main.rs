@@ -132,6 +132,15 @@ fn no_bystander_stops_a_cluster_or_changes_its_data() {
 }
 
 #[test]
+fn a_copy_that_has_led_does_not_replace_its_original() {
+    holds_for(
+        "capture after an election",
+        Bystanders::after_election_of_copy(),
+        faults().min(2),
+    );
+}
+
+#[test]
 fn no_learner_leads_a_voter_to_the_copies() {
     for scene in [Scene::Capture, Scene::Drill] {
         holds_for(
@@ -203,6 +212,10 @@ fn the_checker_finds_each_way_to_believe_a_bystander() {
     ] {
         finds(bug, || Bystanders::new(scene, voters));
     }
+    finds(
+        "written-move-is-dropped",
+        Bystanders::after_election_of_copy,
+    );
     finds("listing-commits-nothing", || {
         Bystanders::with_learner(Scene::MoveDuring(Operation::Removal(MemberId(2)), 3), 3)
     });

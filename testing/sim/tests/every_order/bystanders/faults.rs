@@ -74,6 +74,18 @@ impl Bystanders {
         Ok(states)
     }
 
+    /// See [`Bystanders::after_election_of_copy`].
+    pub(super) fn elect_copy(&mut self, state: State) -> State {
+        let mut state = self.settle(state);
+        for at in (0..state.processes.len()).cycle().take(50) {
+            state = self.round(&state, at);
+        }
+        let mut state = (self.elect(&state, self.voters)).expect("the copies have agreed");
+        state.has_firewall = false;
+        (state.processes[0].is_up, state.processes[0].leader) = (false, None);
+        self.settle(state)
+    }
+
     pub(super) fn faults(&mut self, state: &State, at: usize, out: &mut Successors<State>) {
         let (mut killed, is_protected) = (state.clone(), self.is_protected(at));
         (killed.processes[at].is_up, killed.processes[at].leader) = (false, None);

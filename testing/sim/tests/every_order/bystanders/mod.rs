@@ -104,6 +104,8 @@ pub struct Bystanders {
     voters: usize,
     has_learner: bool,
     has_faults: bool,
+    /// See [`Self::after_election_of_copy`].
+    has_elected_copy: bool,
     changes: Vec<Change>,
     clusters: HashMap<Vec<usize>, Arc<Cluster>>,
     machines: Vec<Machine>,
@@ -118,6 +120,7 @@ impl Bystanders {
             voters,
             has_learner: false,
             has_faults: true,
+            has_elected_copy: false,
             changes: Vec::new(),
             clusters: HashMap::new(),
             machines: Vec::new(),
@@ -130,6 +133,14 @@ impl Bystanders {
         Bystanders {
             has_learner: true,
             ..Bystanders::new(scene, voters)
+        }
+    }
+
+    /// A capture of three voters, in which the copies have just elected one of them. The firewall then opens, and its original is killed.
+    pub fn after_election_of_copy() -> Bystanders {
+        Bystanders {
+            has_elected_copy: true,
+            ..Bystanders::new(Scene::Capture, 3)
         }
     }
 
@@ -578,6 +589,9 @@ impl System for Bystanders {
         }
         if let Scene::MoveDuring(operation, _) = self.scene {
             self.propose(&mut state.processes[0], operation.change());
+        }
+        if self.has_elected_copy {
+            state = self.elect_copy(state);
         }
         state
     }
