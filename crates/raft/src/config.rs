@@ -33,6 +33,9 @@ pub struct Config {
     pub applied: LogIndex,
     /// Send storage work as messages to [`crate::LOCAL_APPEND_THREAD`] and [`crate::LOCAL_APPLY_THREAD`]. The caller
     /// delivers the `responses` of these messages when the work is done, and does not call `advance()`.
+    ///
+    /// The caller must hold each `MsgVote` until the append of the same `Ready` is done. A candidate that loses its term
+    /// in a crash could otherwise lead that term twice.
     pub async_storage_writes: bool,
     /// Most bytes of entries in one append message. A single larger entry is still sent. 0: one entry per message.
     pub max_size_per_msg: u64,

@@ -86,6 +86,7 @@ struct Member {
     local: VecDeque<Message>,
     seen_commit: LogIndex,
     seen_term: Term,
+    starts: u64,
 }
 
 /// A committed entry. It must never change.
@@ -104,7 +105,8 @@ struct Sim {
     faulty: bool,
     /// Start elections all the time.
     churn: bool,
-    leaders: BTreeMap<Term, MemberId>,
+    /// The leader of each term, and how often it had started.
+    leaders: BTreeMap<Term, (MemberId, u64)>,
     committed: BTreeMap<LogIndex, Committed>,
     /// Every entry ever written: (index, term) → term of the entry before it, type and content.
     written: BTreeMap<(LogIndex, Term), (Term, i32, Bytes)>,
@@ -187,6 +189,7 @@ impl Sim {
                     local: VecDeque::new(),
                     seen_commit: LogIndex::ZERO,
                     seen_term: Term::ZERO,
+                    starts: 0,
                 },
             );
             sim.restart(id);
@@ -211,6 +214,7 @@ impl Sim {
         let member = self.members.get_mut(&id).expect("a member");
         if let Some(disk) = member.disk.take() {
             let applied = disk.applied;
+            member.starts += 1;
             (member.seen_commit, member.seen_term) = (LogIndex::ZERO, Term::ZERO);
             let config = Config {
                 applied,
@@ -416,13 +420,19 @@ impl Sim {
             self.reads_answered += 1;
         }
         if self.member(id).config.async_storage_writes {
-            for m in rd.messages {
+            let mut vote_requests = Vec::new();
+            for mut m in rd.messages {
                 match m.msg_type() {
-                    MessageType::MsgStorageAppend => self.member(id).append_work.push_back(m),
+                    MessageType::MsgVote => vote_requests.push(m),
+                    MessageType::MsgStorageAppend => {
+                        m.responses.append(&mut vote_requests);
+                        self.member(id).append_work.push_back(m);
+                    }
                     MessageType::MsgStorageApply => self.member(id).apply_work.push_back(m),
                     _ => self.network.push(m),
                 }
             }
+            assert!(vote_requests.is_empty(), "a campaign stores no vote");
             return;
         }
         self.write(id, rd.hard_state, &rd.entries, rd.snapshot);
@@ -634,8 +644,8 @@ impl Sim {
         member.seen_term = term;
         if raw.is_leader() {
             let newly = !self.leaders.contains_key(&term);
-            let leader = *self.leaders.entry(term).or_insert(id);
-            assert_eq!(leader, id, "two leaders in term {term}");
+            let leader = *self.leaders.entry(term).or_insert((id, member.starts));
+            assert_eq!(leader, (id, member.starts), "two elections in term {term}");
             if newly {
                 for (&index, c) in self.committed.iter().filter(|(_, c)| c.by < term) {
                     match raw.entry_term(index) {
@@ -663,9 +673,11 @@ impl Sim {
 
     /// Stops all faults and waits until every member of the group has applied a new proposal.
     ///
-    /// The protocol itself can block a group of two voters, in etcd-io/raft too: the leader commits its own removal
-    /// and stops before the other voter learns of the commit. That voter then needs the vote of the removed member
-    /// to win an election.
+    /// The protocol itself can block a group, in etcd-io/raft too: the leader commits a removal and stops before a
+    /// remaining voter learns of the commit. That voter then needs the vote of a removed member to win an election.
+    /// This happens with two voters, and at the end of a joint change. The raft stage of `node` tells it the commit.
+    ///
+    /// Without `check_quorum` and `pre_vote`, a learner does not tell a leader of its higher term. `node` always checks the quorum.
     fn converge(&mut self) {
         self.faulty = false;
         self.cells.clear();
@@ -724,15 +736,19 @@ impl Sim {
             }
             self.check_all();
         }
-        let of_two = |raw: &RawNode<Disk>| {
-            let voters = &raw.config().voters;
-            voters.incoming.0.len() == 2 || voters.outgoing.0.len() == 2
+        let running = || self.members.values().filter_map(|m| m.raw.as_ref());
+        let newest = running().max_by_key(|raw| raw.storage().applied).unwrap();
+        let remains = |id: MemberId| newest.config().voters.contains(id);
+        let needs_removed_member = |raw: &RawNode<Disk>| {
+            remains(raw.id()) && raw.reached_by_quorum(|id| remains(id).then_some(1u64)) == 0
         };
-        self.stuck = self
-            .members
-            .values()
-            .filter_map(|m| m.raw.as_ref())
-            .any(of_two);
+        let config = &self.members[&MemberId(1)].config;
+        let is_ignored_leader = |raw: &RawNode<Disk>| {
+            !(config.check_quorum || config.pre_vote)
+                && raw.is_leader()
+                && running().any(|other| other.term() > raw.term())
+        };
+        self.stuck = running().any(|raw| needs_removed_member(raw) || is_ignored_leader(raw));
         if self.stuck {
             return;
         }
@@ -792,7 +808,7 @@ fn random_groups_stay_safe_and_recover() {
     }
     eprintln!(
         "{steps} steps: {committed} entries committed, {leaders} leaders, {reads} reads, {snapshots} snapshots, \
-         {stuck} of {runs} groups stuck between two voters"
+         {stuck} of {runs} groups stuck"
     );
     assert!(stuck <= 1 + runs / 50, "{stuck} groups stuck");
     // The simulation must have produced enough events to test anything.
