@@ -171,12 +171,11 @@ impl Call {
         call
     }
 
-    /// Whether a waiting call may be granted after this one.
+    /// Whether a waiting call may be granted after this one. A campaign that fails can delete a key that was there before it.
     pub(crate) fn may_end_a_wait(&self) -> bool {
         !matches!(
             self,
             Self::Lock(_)
-                | Self::Campaign(_)
                 | Self::Proclaim { .. }
                 | Self::Leader(_)
                 | Self::Observe(_)
