@@ -65,7 +65,11 @@ async fn a_candidate_whose_disk_hangs_is_not_elected() {
     put_until_accepted(&cluster.client(leader), "after").await;
     transfer.abort();
     if candidate.log_contains(&in_next_term("candidate")) {
-        candidate.await_log("sends its clients to the others").await;
+        let endings = ["sends its clients to the others", &in_next_term("leader")];
+        wait_until("its campaign has ended", async || {
+            endings.iter().any(|line| candidate.log_contains(line))
+        })
+        .await;
     }
     assert!(!candidate.log_contains(&in_next_term("leader")));
 }
