@@ -43,6 +43,8 @@ pub struct Gate {
     pub(crate) joiners: BTreeSet<MemberId>,
     /// The IDs that this member does not know, and a listed one does.
     pub(crate) vouched: BTreeSet<MemberId>,
+    /// For an untouched member: whether it has published itself, according to each listed member that has answered.
+    pub(crate) known_by: BTreeMap<MemberId, bool>,
     /// What this member records for the listed ones.
     pub(crate) generations: BTreeMap<MemberId, Generation>,
     /// Up to this generation, a record of this member holds no news: the member is restrained, or the record does not count.
@@ -77,6 +79,14 @@ impl Gate {
     /// See [`Standing::moves`](crate::record::Standing::moves).
     pub fn moves(&self) -> &[u64] {
         &self.moves
+    }
+
+    /// What the member list of `id` shows in place of an introduction, which etcd does not send. `None` until that member has answered.
+    pub fn introduction_by_list(&self, id: MemberId) -> Option<Introduction> {
+        Some(Introduction {
+            knows_receiver: *self.known_by.get(&id)?,
+            ..Introduction::default()
+        })
     }
 
     /// The URLs at which a member with this applied membership reaches another one.

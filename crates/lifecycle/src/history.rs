@@ -8,13 +8,19 @@
 //! A new log has no mark until the first publication is committed. Its member publishes itself only provisionally until then. So a
 //! log that awaits its mark belongs to no history that has the final publication of its member.
 
+use std::collections::BTreeMap;
+
 use ferrite_injected_bugs::injected_bug;
+use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
 use ferrite_membership::{Cluster, Member};
+use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{MemberId, Revision};
 use serde::{Deserialize, Serialize};
-
-use crate::generation::Generation;
 use sha1::{Digest, Sha1};
+
+use crate::answer::{Answers, running_at};
+use crate::generation::Generation;
+use crate::observation::Observation;
 
 /// The revision of a store without any write.
 pub const EMPTY_REVISION: i64 = 1;
@@ -174,6 +180,23 @@ pub struct Introduction {
     /// The generation that the sender records for the receiver.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receiver_generation: Option<Generation>,
+}
+
+/// Whether a message asks for a vote for a member that has had a leader. An untouched member that has lost its log would grant that
+/// vote, although the candidate may lack entries that the lost log has helped to commit.
+pub fn asks_vote_for_used_log(message: &Message) -> bool {
+    use MessageType::{MsgPreVote, MsgVote};
+    matches!(message.msg_type(), MsgPreVote | MsgVote) && message.log_term > BOOTSTRAP_TERM
+}
+
+/// For an untouched member: whether it has published itself, according to each of its members that has answered.
+pub(crate) fn known_by(seen: &Observation, answers: &Answers) -> BTreeMap<MemberId, bool> {
+    let members = seen.cluster.members.values().filter(|_| seen.is_untouched);
+    let statement_of = |member: &Member| {
+        let list = &running_at(answers, &member.peer_urls)?.cluster;
+        Some((member.id, list.member(seen.id()).is_some_and(has_published)))
+    };
+    members.filter_map(statement_of).collect()
 }
 
 /// What a member does with a request.

@@ -13,6 +13,7 @@ use super::tasks::of_own_history;
 use crate::answer::{Answer, Answers};
 use crate::directory::Identity;
 use crate::generation::{Generation, Generations, Testimony};
+use crate::history::known_by;
 use crate::join::admission::newcomer;
 use crate::join::hindrance::Hindrance;
 use crate::join::replacement::{Replacement, announces, has_leader, recovered_at};
@@ -113,7 +114,8 @@ impl Machine {
         let cluster = &*seen.cluster;
         if !self.joins() {
             // A log without members has no connections, so no member tells it of its removal.
-            let is_refusing = self.gate.is_forced && !self.contacts.callers.is_empty();
+            let is_refusing =
+                (self.gate.is_forced || seen.is_untouched) && !self.contacts.callers.is_empty();
             return !seen.has_leader() && (is_refusing || cluster.members.is_empty());
         }
         let is_missing =
@@ -174,6 +176,7 @@ impl Machine {
         self.run.vouched = self
             .sight(seen, &own, &answers)
             .vouched(believes_bystanders);
+        self.run.known_by = known_by(seen, &answers);
         if is_removed(
             seen.identity,
             &self.standing(seen),

@@ -201,6 +201,7 @@ impl Machine {
         let mut gate = Gate {
             is_forced: self.gate.is_forced,
             vouched: self.run.vouched.clone(),
+            known_by: self.run.known_by.clone(),
             token: self.gate.token,
             other_tokens: self.run.other_tokens.clone(),
             ..Gate::default()

@@ -79,6 +79,8 @@ pub(super) struct RunState {
     /// See [`Gate`].
     pub(super) vouched: BTreeSet<MemberId>,
     /// See [`Gate`].
+    pub(super) known_by: BTreeMap<MemberId, bool>,
+    /// See [`Gate`].
     pub(super) other_tokens: BTreeMap<MemberId, u64>,
     /// The members that have refused its connections, because its ID is removed.
     pub(super) refusing: BTreeSet<MemberId>,

@@ -169,6 +169,12 @@ impl HistoryFilter {
         }
     }
 
+    /// Whether a member sends introductions, so that its requests and this member's are judged.
+    pub fn is_introduced(&self, id: MemberId) -> bool {
+        let early = self.early.lock();
+        matches!(early.reached.get(&id), Some(Some(_))) || early.statements_of(id).next().is_some()
+    }
+
     /// Whether a member whose streams may be open has another history.
     pub fn is_foreign(&self, id: MemberId) -> bool {
         let early = self.early.lock();

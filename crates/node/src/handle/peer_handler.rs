@@ -8,6 +8,7 @@ use ferrite_datadir::fault_marker::Marker;
 use ferrite_datadir::incoming::Incoming;
 use ferrite_datadir::progress::Progress;
 use ferrite_datadir::snapshot::{prepare, source};
+use ferrite_lifecycle::history::asks_vote_for_used_log;
 use ferrite_membership::v2store;
 use ferrite_peer::{Handler, ReceiveError, SnapshotCheck, SnapshotSource, ask_snapshot_offer};
 use ferrite_proto::MemberId;
@@ -51,12 +52,21 @@ impl PeerHandler {
             cluster: self.links.published.cluster(),
         }
     }
+
+    fn end_with_lost_log(&self, reason: String) {
+        let marker = Marker::of_running(&self.disk, &self.config.directory(), self.history.own());
+        self.links.wal.push(LogInput::Fault { marker, reason });
+    }
 }
 
 impl Handler for PeerHandler {
     fn receive(&self, msg: Message) -> Result<(), ReceiveError> {
         // IDs and messages of raft's local threads are valid only within one member.
         if is_local_target(msg.from) || is_local_msg(msg.msg_type()) {
+            return Ok(());
+        }
+        let end = |reason| self.end_with_lost_log(reason);
+        if asks_vote_for_used_log(&msg) && !self.check().admits_candidate(msg.from, end) {
             return Ok(());
         }
         // If this thread has a mailbox, a full queue drops the message later. Raft treats that as a lost message.
@@ -72,11 +82,8 @@ impl Handler for PeerHandler {
     }
 
     fn admits(&self, from: MemberId, introduction: &str) -> bool {
-        self.check().admits(from, introduction, |reason| {
-            let marker =
-                Marker::of_running(&self.disk, &self.config.directory(), self.history.own());
-            self.links.wal.push(LogInput::Fault { marker, reason });
-        })
+        let end = |reason| self.end_with_lost_log(reason);
+        self.check().admits(from, introduction, end)
     }
 
     fn admits_address(&self, from: MemberId, introduction: &str, urls: &str) -> bool {

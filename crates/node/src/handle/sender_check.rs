@@ -59,6 +59,23 @@ impl SenderCheck<'_> {
         // An outdated address can lead a request for another member here.
         other.knows_receiver &= to.is_some_and(|to| are_related(self.id(), to));
         other.expects_mark &= to == Some(self.id());
+        self.judge(from, other, end)
+    }
+
+    /// The same for a request for which [`asks_vote_for_used_log`](ferrite_lifecycle::history::asks_vote_for_used_log) holds.
+    /// An untouched member drops that of etcd until it has asked the candidate for its member list.
+    pub fn admits_candidate(&self, from: MemberId, end: impl FnOnce(String)) -> bool {
+        if !self.history.own().is_untouched() || self.history.is_introduced(from) {
+            return true;
+        }
+        if let Some(urls) = self.urls_of(from) {
+            self.keeper.note_caller(&urls.join(","));
+        }
+        let other = self.keeper.gate().introduction_by_list(from);
+        other.is_some_and(|other| self.judge(from, other, end))
+    }
+
+    fn judge(&self, from: MemberId, other: Introduction, end: impl FnOnce(String)) -> bool {
         let explain = match self
             .history
             .judge(&self.keeper.gate(), &self.cluster, from, other)

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ferrite_lifecycle::history::asks_vote_for_used_log;
 use ferrite_membership::Cluster;
 use ferrite_node::config::Config;
 use ferrite_node::handle::history_filter::HistoryFilter;
@@ -46,10 +47,18 @@ impl Shared {
             cluster: self.cluster.lock().clone(),
         }
     }
+
+    fn end_with_lost_log(&self, reason: String) {
+        let _full = self.inputs.try_send(Input::LogIsLost(reason));
+    }
 }
 
 impl Handler for Shared {
     fn receive(&self, mut message: Message) -> Result<(), ReceiveError> {
+        let end = |reason| self.end_with_lost_log(reason);
+        if asks_vote_for_used_log(&message) && !self.check().admits_candidate(message.from, end) {
+            return Ok(());
+        }
         // The mark of emptied entries tells the witness which program leads.
         if !message.entries.iter().any(is_emptied) {
             drop_values(&mut message);
@@ -68,9 +77,8 @@ impl Handler for Shared {
     }
 
     fn admits(&self, from: MemberId, introduction: &str) -> bool {
-        self.check().admits(from, introduction, |reason| {
-            drop(self.inputs.try_send(Input::LogIsLost(reason)))
-        })
+        let end = |reason| self.end_with_lost_log(reason);
+        self.check().admits(from, introduction, end)
     }
 
     fn admits_address(&self, from: MemberId, introduction: &str, urls: &str) -> bool {

@@ -2,8 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite, Ferrite02};
-use ferrite_testkit::{Builder, Cluster, Member, WAIT_TIMEOUT, pb, put_until_accepted, wait_until};
+use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite, Ferrite02, Witness};
+use ferrite_testkit::{
+    Builder, Cluster, Member, WAIT_TIMEOUT, calls, pb, put_until_accepted, wait_until,
+};
 
 use super::mistakes::{add_voter, mount, unmount};
 use super::rejoin::{filled_cluster, id_of, votes_again, wipe};
@@ -260,24 +262,54 @@ async fn only_the_token_in_the_flags_of_the_others_gets_a_new_id_after_a_restore
     votes_again(&cluster, 2, lost).await;
 }
 
+/// `m2` loses its disk, and bootstraps while no other member runs. `m1` lacks a write, and asks for its vote.
+async fn bootstrap_under_a_used_id(candidate: ServerKind, voter: ServerKind) {
+    let _shared = beside_others().await;
+    let kinds = [Ferrite, candidate, voter];
+    let cluster = Cluster::builder().kinds(&kinds).start().await;
+    cluster.wait_healthy().await;
+    let (candidate, voter) = (cluster.member(1), cluster.member(2));
+    wait_until("the candidate knows that the voter has run", async || {
+        let members = calls::members(&cluster.client(1)).await;
+        (members.iter()).all(|it| !it.client_urls.is_empty() || it.name.ends_with("+witness"))
+    })
+    .await;
+    candidate.terminate().await;
+    put_until_accepted(&cluster.client(0), "only-on-the-others").await;
+    cluster.member(0).kill9();
+    wipe(voter);
+    voter.start();
+    voter.await_log("serving peer traffic").await;
+    candidate.start();
+    assert!(!voter.exit(WAIT_TIMEOUT).await.success());
+    assert!(voter.log_contains("has bootstrapped again"));
+    assert!(!candidate.log_contains("became leader"));
+}
+
 #[tokio::test]
 async fn a_member_that_bootstraps_under_its_used_id_does_not_vote() {
+    bootstrap_under_a_used_id(Ferrite, Ferrite).await;
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR, ETCD_35_DIR"]
+async fn a_voter_that_bootstraps_under_its_used_id_does_not_vote_for_etcd() {
+    bootstrap_under_a_used_id(Etcd, Witness).await;
+    bootstrap_under_a_used_id(Etcd35, Ferrite).await;
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_founder_that_starts_after_the_loss_of_a_member_votes_for_etcd() {
     let _shared = beside_others().await;
-    let cluster = Cluster::builder().members(3).start().await;
-    cluster.wait_healthy().await;
-    cluster.member(1).terminate().await;
-    put(&cluster.client_all(), "only-on-the-others", "1").await;
-    cluster.member(2).kill9();
-    let member = cluster.member(0);
-    wipe(member);
-    member.start();
-    member.await_log("serving peer traffic").await;
-    cluster.member(1).start();
-    assert!(!member.exit(WAIT_TIMEOUT).await.success());
-    assert!(
-        member.log_contains("has bootstrapped again")
-            && !cluster.member(1).log_contains("ready to serve")
-    );
+    for late in [Ferrite, Witness] {
+        let cluster = Cluster::builder().kinds(&[Ferrite, Etcd, late]).build();
+        cluster.members()[..2].iter().for_each(Member::start);
+        put_until_accepted(&cluster.client(1), "before").await;
+        cluster.members()[..2].iter().for_each(Member::kill9);
+        cluster.members()[1..].iter().for_each(Member::start);
+        put_until_accepted(&cluster.client(1), "after").await;
+    }
 }
 
 #[tokio::test]
