@@ -43,7 +43,7 @@ pub struct Gate {
     pub(crate) joiners: BTreeSet<MemberId>,
     /// The IDs that this member does not know, and a listed one does.
     pub(crate) vouched: BTreeSet<MemberId>,
-    /// For an untouched member: whether it has published itself, according to each listed member that has answered.
+    /// For an untouched member: whether it has published itself, according to each listed member that was asked.
     pub(crate) known_by: BTreeMap<MemberId, bool>,
     /// What this member records for the listed ones.
     pub(crate) generations: BTreeMap<MemberId, Generation>,
@@ -81,7 +81,7 @@ impl Gate {
         &self.moves
     }
 
-    /// What the member list of `id` shows in place of an introduction, which etcd does not send. `None` until that member has answered.
+    /// What the member list of `id` shows in place of an introduction, which etcd does not send. `None` until that member was asked.
     pub fn introduction_by_list(&self, id: MemberId) -> Option<Introduction> {
         Some(Introduction {
             knows_receiver: *self.known_by.get(&id)?,

@@ -11,9 +11,7 @@
 use std::collections::BTreeMap;
 
 use ferrite_injected_bugs::injected_bug;
-use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
 use ferrite_membership::{Cluster, Member};
-use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{MemberId, Revision};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
@@ -182,21 +180,22 @@ pub struct Introduction {
     pub receiver_generation: Option<Generation>,
 }
 
-/// Whether a message asks for a vote for a member that has had a leader. An untouched member that has lost its log would grant that
-/// vote, although the candidate may lack entries that the lost log has helped to commit.
-pub fn asks_vote_for_used_log(message: &Message) -> bool {
-    use MessageType::{MsgPreVote, MsgVote};
-    matches!(message.msg_type(), MsgPreVote | MsgVote) && message.log_term > BOOTSTRAP_TERM
-}
-
-/// For an untouched member: whether it has published itself, according to each of its members that has answered.
-pub(crate) fn known_by(seen: &Observation, answers: &Answers) -> BTreeMap<MemberId, bool> {
+/// For an untouched member: whether it has published itself, according to each of its members that has answered or has called.
+///
+/// A caller that does not answer counts as one that knows of no publication. It may have a new URL, and etcd would admit it too.
+pub(crate) fn known_by(
+    seen: &Observation,
+    answers: &Answers,
+    has_called: impl Fn(&String) -> bool,
+) -> BTreeMap<MemberId, bool> {
     let members = seen.cluster.members.values().filter(|_| seen.is_untouched);
-    let statement_of = |member: &Member| {
-        let list = &running_at(answers, &member.peer_urls)?.cluster;
-        Some((member.id, list.member(seen.id()).is_some_and(has_published)))
+    let statement_of = |member: &Member| match running_at(answers, &member.peer_urls) {
+        Some(it) => Some(it.cluster.member(seen.id()).is_some_and(has_published)),
+        None => member.peer_urls.iter().any(&has_called).then_some(false),
     };
-    members.filter_map(statement_of).collect()
+    members
+        .filter_map(|member| Some((member.id, statement_of(member)?)))
+        .collect()
 }
 
 /// What a member does with a request.

@@ -38,6 +38,11 @@ impl Contacts {
         !self.callers.is_subset(&self.asked)
     }
 
+    /// Whether the last search has asked a URL. Until [`Self::note`], these are the callers from before that search.
+    pub(super) fn was_asked(&self, url: &String) -> bool {
+        self.asked.contains(url)
+    }
+
     pub(super) fn search(&mut self, own_urls: &[String], run: u64, scope: Scope) -> Search {
         self.asked.clone_from(&self.callers);
         let mut search = Search::new(own_urls, run, std::mem::take(&mut self.callers), scope);

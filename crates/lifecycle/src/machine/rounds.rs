@@ -114,9 +114,10 @@ impl Machine {
         let cluster = &*seen.cluster;
         if !self.joins() {
             // A log without members has no connections, so no member tells it of its removal.
-            let is_refusing =
-                (self.gate.is_forced || seen.is_untouched) && !self.contacts.callers.is_empty();
-            return !seen.has_leader() && (is_refusing || cluster.members.is_empty());
+            let has_callers = !self.contacts.callers.is_empty();
+            let is_refusing = self.gate.is_forced && has_callers;
+            return (!seen.has_leader() && (is_refusing || cluster.members.is_empty()))
+                || (seen.is_untouched && has_callers);
         }
         let is_missing =
             |id: &MemberId| !seen.links.contains_key(id) || seen.is_behind(*id, self.run.goal);
@@ -176,7 +177,7 @@ impl Machine {
         self.run.vouched = self
             .sight(seen, &own, &answers)
             .vouched(believes_bystanders);
-        self.run.known_by = known_by(seen, &answers);
+        self.run.known_by = known_by(seen, &answers, |url| self.contacts.was_asked(url));
         if is_removed(
             seen.identity,
             &self.standing(seen),

@@ -28,9 +28,17 @@ struct EarlySenders {
     refused_marks: BTreeSet<Option<u64>>,
     /// The process that has answered the last request for a stream from each member.
     reached: BTreeMap<MemberId, Option<u64>>,
+    /// The members that have sent an introduction, with a request or with an answer.
+    introduced: BTreeSet<MemberId>,
 }
 
 impl EarlySenders {
+    fn note_introduction(&mut self, id: MemberId, introduction: Introduction) {
+        if introduction.process.is_some() && self.introduced.len() < SENDERS_MAX {
+            self.introduced.insert(id);
+        }
+    }
+
     /// What was stated under an ID. While a process answers at its URL, only that one counts.
     fn statements_of(&self, id: MemberId) -> impl Iterator<Item = (History, bool)> {
         let reached = self.reached.get(&id);
@@ -127,6 +135,7 @@ impl HistoryFilter {
         }
         let own = self.introduction(cluster, false, from);
         let mut early = self.early.lock();
+        early.note_introduction(from, other);
         let lacks_mark = own.history.mark.is_none() && other.history.mark.is_some();
         // Between its first election and its mark, this member cannot tell again that such a history is an older one.
         let was_refused = early.refused_marks.contains(&other.history.mark);
@@ -161,6 +170,7 @@ impl HistoryFilter {
         let early = &mut *self.early.lock();
         if let Some(answer) = answer {
             early.reached.insert(id, answer.process);
+            early.note_introduction(id, answer);
         } else if let Some(reached) = early.reached.remove(&id) {
             // The others were copies, and say nothing about the member while it is down.
             early
@@ -169,10 +179,9 @@ impl HistoryFilter {
         }
     }
 
-    /// Whether a member sends introductions, so that its requests and this member's are judged.
-    pub fn is_introduced(&self, id: MemberId) -> bool {
-        let early = self.early.lock();
-        matches!(early.reached.get(&id), Some(Some(_))) || early.statements_of(id).next().is_some()
+    /// Whether this member is untouched, and has had no introduction of the member `id`. etcd sends none.
+    pub fn lacks_introduction(&self, id: MemberId) -> bool {
+        self.own.is_untouched() && !self.early.lock().introduced.contains(&id)
     }
 
     /// Whether a member whose streams may be open has another history.

@@ -8,7 +8,6 @@ use ferrite_datadir::fault_marker::Marker;
 use ferrite_datadir::incoming::Incoming;
 use ferrite_datadir::progress::Progress;
 use ferrite_datadir::snapshot::{prepare, source};
-use ferrite_lifecycle::history::asks_vote_for_used_log;
 use ferrite_membership::v2store;
 use ferrite_peer::{Handler, ReceiveError, SnapshotCheck, SnapshotSource, ask_snapshot_offer};
 use ferrite_proto::MemberId;
@@ -66,7 +65,8 @@ impl Handler for PeerHandler {
             return Ok(());
         }
         let end = |reason| self.end_with_lost_log(reason);
-        if asks_vote_for_used_log(&msg) && !self.check().admits_candidate(msg.from, end) {
+        if self.history.lacks_introduction(msg.from) && !self.check().admits_by_list(msg.from, end)
+        {
             return Ok(());
         }
         // If this thread has a mailbox, a full queue drops the message later. Raft treats that as a lost message.

@@ -62,15 +62,13 @@ impl SenderCheck<'_> {
         self.judge(from, other, end)
     }
 
-    /// The same for a request for which [`asks_vote_for_used_log`](ferrite_lifecycle::history::asks_vote_for_used_log) holds.
-    /// An untouched member drops that of etcd until it has asked the candidate for its member list.
-    pub fn admits_candidate(&self, from: MemberId, end: impl FnOnce(String)) -> bool {
-        if !self.history.own().is_untouched() || self.history.is_introduced(from) {
+    /// The same for a raft message of a sender whose introduction [this member lacks](HistoryFilter::lacks_introduction).
+    /// The message is dropped until the sender was asked for its member list, which takes the place of the introduction.
+    pub fn admits_by_list(&self, from: MemberId, end: impl FnOnce(String)) -> bool {
+        let Some(member) = self.cluster.member(from) else {
             return true;
-        }
-        if let Some(urls) = self.urls_of(from) {
-            self.keeper.note_caller(&urls.join(","));
-        }
+        };
+        self.keeper.note_caller(&member.peer_urls.join(","));
         let other = self.keeper.gate().introduction_by_list(from);
         other.is_some_and(|other| self.judge(from, other, end))
     }

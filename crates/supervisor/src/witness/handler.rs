@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use ferrite_lifecycle::history::asks_vote_for_used_log;
 use ferrite_membership::Cluster;
 use ferrite_node::config::Config;
 use ferrite_node::handle::history_filter::HistoryFilter;
@@ -56,7 +55,9 @@ impl Shared {
 impl Handler for Shared {
     fn receive(&self, mut message: Message) -> Result<(), ReceiveError> {
         let end = |reason| self.end_with_lost_log(reason);
-        if asks_vote_for_used_log(&message) && !self.check().admits_candidate(message.from, end) {
+        if self.history.lacks_introduction(message.from)
+            && !self.check().admits_by_list(message.from, end)
+        {
             return Ok(());
         }
         // The mark of emptied entries tells the witness which program leads.

@@ -11,6 +11,7 @@ use super::mistakes::{add_voter, mount, unmount};
 use super::rejoin::{filled_cluster, id_of, votes_again, wipe};
 use super::{etcdutl, fill, serves_all};
 use crate::maintenance::slow_disks::save_snapshot;
+use crate::membership::by_join::new_url;
 use crate::support::wire;
 use crate::{beside_others, get, put};
 
@@ -296,6 +297,52 @@ async fn a_member_that_bootstraps_under_its_used_id_does_not_vote() {
 async fn a_voter_that_bootstraps_under_its_used_id_does_not_vote_for_etcd() {
     bootstrap_under_a_used_id(Etcd, Witness).await;
     bootstrap_under_a_used_id(Etcd35, Ferrite).await;
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_member_that_bootstraps_under_its_used_id_does_not_follow_etcd() {
+    let _shared = beside_others().await;
+    let kinds = [Etcd, Etcd, Ferrite];
+    let cluster = Cluster::builder().kinds(&kinds).start().await;
+    cluster.wait_healthy().await;
+    let (peers, voter) = (&cluster.members()[..2], cluster.member(2));
+    put(&cluster.client(0), "after-the-publication", "1").await;
+    for peer in peers {
+        peer.terminate().await;
+    }
+    wipe(voter);
+    voter.start();
+    voter.await_log("serving peer traffic").await;
+    // It sleeps through the election, so the first message that it handles is that of a leader.
+    voter.pause();
+    peers.iter().for_each(Member::start);
+    put_until_accepted(&cluster.client(0), "without-its-vote").await;
+    voter.resume();
+    assert!(!voter.exit(WAIT_TIMEOUT).await.success());
+    assert!(voter.log_contains("has bootstrapped again"));
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_late_founder_votes_for_etcd_at_a_new_peer_url() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().kinds(&[Ferrite, Etcd, Ferrite]).build();
+    let founders = &cluster.members()[..2];
+    founders.iter().for_each(Member::start);
+    put_until_accepted(&cluster.client(1), "before").await;
+    let url = new_url();
+    let update = pb::MemberUpdateRequest {
+        id: id_of(&cluster, 1, 1).await,
+        peer_urls: vec![url.clone()],
+    };
+    let mut members = cluster.client(1).cluster();
+    members.member_update(update).await.expect("a new URL");
+    founders.iter().for_each(Member::kill9);
+    let flags = ["listen-peer-urls", "initial-advertise-peer-urls"];
+    (cluster.member(1)).start_once_with(&flags.map(|flag| format!("--{flag}={url}")));
+    cluster.member(2).start();
+    put_until_accepted(&cluster.client(1), "after").await;
 }
 
 #[tokio::test]
