@@ -176,13 +176,18 @@ fn no_checker_finds_a_violation_under_random_faults() {
     let reports = common::parallel(first..first + seeds, |seed| (seed, run(seed, None)));
     let mut stats = Stats::default();
     let mut simulated_us = 0;
+    let mut failures = Vec::new();
     for (seed, report) in reports {
         if let Some(reason) = report.violation {
-            panic!("seed {seed}: {reason}\nreplay: {}", replay(seed, None));
+            failures.push(format!(
+                "seed {seed}: {reason}\nreplay: {}",
+                replay(seed, None)
+            ));
         }
         stats.add(&report.stats);
         simulated_us += report.simulated_us;
     }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
     println!(
         "{seeds} seeds, {:.1} hours simulated in {:.0} s: {stats}",
         simulated_us as f64 / 3.6e9,
