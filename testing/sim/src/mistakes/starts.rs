@@ -132,11 +132,14 @@ impl Site {
         );
         self.machines[at].contents = Contents::default();
         // Two directories that join under one ID before it is published are copies of one disk, which is a known limit.
-        let config = &self.members[at].config;
+        // The hidden one may be a founder's directory that has not reached the mark.
+        let (config, own) = (&self.members[at].config, recovered.history.identity());
+        let mut unmarked = own;
+        unmarked.history.mark = None;
         self.machines[at].hidden.take_if(|(fs, _)| {
             let disk = ferrite_datadir::disk::Disk::with_fs(std::sync::Arc::new(fs.clone()), 0);
             read_identity(&disk, &config.directory())
-                .is_ok_and(|it| it == Some(recovered.history.identity()))
+                .is_ok_and(|it| it == Some(own) || it == Some(unmarked))
         });
         Ok(())
     }
