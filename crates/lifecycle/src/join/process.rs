@@ -88,7 +88,8 @@ impl<'a> Process<'a> {
 
     /// Whether its log or its listing was written in a move of all voters that is not in the past of the other process.
     ///
-    /// A move writes its first entry only when all voters have stored the same digest.
+    /// A move writes its first entry only when all voters have stored the same digest, or when those that have are a quorum at their
+    /// listed addresses.
     pub(crate) fn has_run_apart_from(&self, other: &Process<'_>) -> bool {
         self.written_move()
             .is_some_and(|digest| !other.standing.moves.contains(&digest))

@@ -82,6 +82,11 @@ impl Process {
         self.position(self.log.len())
     }
 
+    /// The end that its machine sees. A real log begins with the bootstrap, which the model leaves out.
+    fn log_end(&self) -> (Term, LogIndex) {
+        (self.end().0, self.end().1 + 1)
+    }
+
     fn position(&self, index: usize) -> (Term, LogIndex) {
         (
             Term(self.log[..index].last().map_or(0, |it| it.term)),
@@ -241,8 +246,7 @@ impl Bystanders {
                 .leader
                 .map_or(MemberId::NONE, |it| state.processes[it].id),
             term: Term(own.term),
-            // A real log begins with the bootstrap, which the model leaves out.
-            log_end: (own.end().0, own.end().1 + 1),
+            log_end: own.log_end(),
             ..member::observation(own.id, self.cluster(own))
         }
     }
@@ -496,6 +500,18 @@ impl Bystanders {
         )
     }
 
+    /// Whether a process has written in a move that a voter has missed, and has then moved again. That voter cannot tell it from
+    /// a copy in a drill.
+    fn looks_like_drill(&self, own: &Process, voters: &[Process]) -> bool {
+        let standing_of = |it: &Process| &self.machines[it.machine].record().standing;
+        let standing = standing_of(own);
+        let place = (standing.agreed.get(&own.id)).or(standing.listing.places.get(&own.id));
+        let is_missed = |digest| (voters.iter()).any(|it| !standing_of(it).moves.contains(digest));
+        place.is_some_and(|it| *it != urls(own.address))
+            && standing.agreed_at.is_some_and(|at| own.log_end() > at)
+            && standing.moves.last().is_some_and(is_missed)
+    }
+
     /// In a move of all voters, each voter stores the addresses of all before the first message.
     fn check_agreement(&mut self, state: &State, at: usize) -> Result<(), String> {
         let standing = |model: &Self, at: usize| {
@@ -694,11 +710,12 @@ impl System for Bystanders {
             applied.any(|it| self.changes[it] == Change::Remove(id, None))
         };
         let voters = &state.processes[..self.voters];
-        voters.iter().all(|removed| {
+        let is_removal_known = |removed: &Process| {
             !has_removed(removed, removed.id)
                 || voters
                     .iter()
                     .any(|it| it.id != removed.id && has_removed(it, removed.id))
-        })
+        };
+        (voters.iter()).all(|it| is_removal_known(it) && !self.looks_like_drill(it, voters))
     }
 }
