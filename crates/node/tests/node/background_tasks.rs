@@ -7,6 +7,7 @@ use ferrite_apply::Response;
 use ferrite_fixtures as fixtures;
 use ferrite_membership::version_policy;
 use ferrite_node::background::{tasks, versions};
+use ferrite_node::recovery::error::StartError;
 use ferrite_node::recovery::recover;
 use ferrite_node::{Config, MaintenanceConfig, Node, OnFatal};
 use ferrite_proto::LogIndex;
@@ -35,11 +36,16 @@ struct Running {
 
 async fn start(config: &Config) -> Running {
     let on_disk = config.clone();
-    // Recovery waits for the lock of the database until the previous run has closed it.
+    // Recovery waits for the lock of the database until the previous run has closed it, and must then be repeated.
     let recovered = tokio::task::spawn_blocking(move || {
         let disk = ferrite_datadir::disk::Disk::real();
         ferrite_node::recovery::directories::create(&disk, &on_disk).expect("folders");
-        recover::recover_on(&disk, &on_disk, None).expect("a member")
+        let recover = || recover::recover_on(&disk, &on_disk, None);
+        match recover() {
+            Err(StartError::UsedMeanwhile) => recover(),
+            first => first,
+        }
+        .expect("a member")
     });
     let recovered = recovered.await.expect("no panic");
     let on_fatal = OnFatal::new(|reason| panic!("{reason}"));

@@ -397,11 +397,15 @@ mod tests {
     use std::io::Read as _;
     use std::time::Duration;
 
-    /// A socket that nothing reads from buffers a few hundred kilobytes. The remaining lines are queued, up to the
-    /// limits.
+    /// The output is a full socket that nothing reads from. The lines are queued, up to the limits.
     #[test]
     fn lines_beyond_the_limits_are_dropped_without_waiting() {
-        let (mut reader, writer) = std::os::unix::net::UnixStream::pair().expect("a pair");
+        let (mut reader, mut writer) = std::os::unix::net::UnixStream::pair().expect("a pair");
+        // The first write must block, because the thread resets the count of dropped lines after each write.
+        writer.set_nonblocking(true).expect("a socket");
+        let fill = || std::io::Write::write(&mut writer, &[0; 1_000]).ok();
+        let filled: usize = std::iter::from_fn(fill).sum();
+        writer.set_nonblocking(false).expect("a socket");
         let file = File::from(std::os::fd::OwnedFd::from(writer));
         let queue = Queue::start(
             Output::File(LineFile::new(file), PathBuf::new(), 0o666),
@@ -436,7 +440,7 @@ mod tests {
                 assert_ne!(length, 0, "it ends without its last line");
                 text.extend_from_slice(&piece[..length]);
             }
-            text.len() / 1_001
+            (text.len() - filled) / 1_001
         });
         queue.flush(Instant::now() + Duration::from_secs(20));
         let written = reading.join().expect("a reader");
