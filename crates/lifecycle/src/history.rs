@@ -8,17 +8,13 @@
 //! A new log has no mark until the first publication is committed. Its member publishes itself only provisionally until then. So a
 //! log that awaits its mark belongs to no history that has the final publication of its member.
 
-use std::collections::BTreeMap;
-
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, Member};
 use ferrite_proto::{MemberId, Revision};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
-use crate::answer::{Answers, running_at};
 use crate::generation::Generation;
-use crate::observation::Observation;
 
 /// The revision of a store without any write.
 pub const EMPTY_REVISION: i64 = 1;
@@ -178,24 +174,6 @@ pub struct Introduction {
     /// The generation that the sender records for the receiver.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receiver_generation: Option<Generation>,
-}
-
-/// For an untouched member: whether it has published itself, according to each of its members that has answered or has called.
-///
-/// A caller that does not answer counts as one that knows of no publication. It may have a new URL, and etcd would admit it too.
-pub(crate) fn known_by(
-    seen: &Observation,
-    answers: &Answers,
-    has_called: impl Fn(&String) -> bool,
-) -> BTreeMap<MemberId, bool> {
-    let members = seen.cluster.members.values().filter(|_| seen.is_untouched);
-    let statement_of = |member: &Member| match running_at(answers, &member.peer_urls) {
-        Some(it) => Some(it.cluster.member(seen.id()).is_some_and(has_published)),
-        None => member.peer_urls.iter().any(&has_called).then_some(false),
-    };
-    members
-        .filter_map(|member| Some((member.id, statement_of(member)?)))
-        .collect()
 }
 
 /// What a member does with a request.

@@ -211,6 +211,25 @@ impl<'a> Sight<'a> {
             })
     }
 
+    /// A voter of the agreed move that has a leader without that agreement. It has completed the move, or the move has never begun.
+    ///
+    /// A move that has written to this log has begun. A voter that lacks it has withdrawn, and its cluster may have other entries
+    /// with the same terms and indexes.
+    pub(super) fn past_agreement(&self) -> Option<&Process<'a>> {
+        let term = |it: &Process<'_>| it.running.role().map(|role| role.term);
+        self.peers().find(|it| {
+            self.own.standing.listing.voters.contains(&it.id)
+                && it.joins()
+                && !it.is_older()
+                && it.standing.agreed.is_empty()
+                && it.proposed().is_none()
+                && it.standing.listing.continues(&self.own.standing.listing)
+                && (!self.own.has_run_apart_from(it) || injected_bug!("written-move-is-dropped"))
+                && it.running.is_led()
+                && term(it) >= term(&self.own)
+        })
+    }
+
     /// Whether this member may connect to a listed process during a move.
     pub(crate) fn is_welcomed_by(&self, other: &Process<'_>) -> bool {
         self.is_expected_by(other) && self.digests(other).is_none_or(|(own, its)| own == its)

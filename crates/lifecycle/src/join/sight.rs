@@ -283,25 +283,6 @@ impl<'a> Sight<'a> {
             && (has_moves || injected_bug!("moves-are-not-compared"))
     }
 
-    /// A voter of the agreed move that has a leader without that agreement. It has completed the move, or the move has never begun.
-    ///
-    /// A move that has written to this log has begun. A voter that lacks it has withdrawn, and its cluster may have other entries
-    /// with the same terms and indexes.
-    fn past_agreement(&self) -> Option<&Process<'a>> {
-        let term = |it: &Process<'_>| it.running.role().map(|role| role.term);
-        self.peers().find(|it| {
-            self.own.standing.listing.voters.contains(&it.id)
-                && it.joins()
-                && !it.is_older()
-                && it.standing.agreed.is_empty()
-                && it.proposed().is_none()
-                && it.standing.listing.continues(&self.own.standing.listing)
-                && (!self.own.has_run_apart_from(it) || injected_bug!("written-move-is-dropped"))
-                && it.running.is_led()
-                && term(it) >= term(&self.own)
-        })
-    }
-
     /// The IDs that this member does not know, and that a process which it believes does.
     pub(crate) fn vouched(&self, believes_bystanders: bool) -> BTreeSet<MemberId> {
         let is_lost = believes_bystanders && !self.has_own_cluster();

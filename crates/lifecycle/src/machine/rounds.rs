@@ -8,12 +8,12 @@ use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::{LogIndex, MemberId};
 
 use super::event::{Action, Event, Task, Work};
+use super::routes::known_by;
 use super::state::{Machine, Phase};
 use super::tasks::of_own_history;
 use crate::answer::{Answer, Answers};
 use crate::directory::Identity;
 use crate::generation::{Generation, Generations, Testimony};
-use crate::history::known_by;
 use crate::join::admission::newcomer;
 use crate::join::hindrance::Hindrance;
 use crate::join::replacement::{Replacement, announces, has_leader, recovered_at};
