@@ -154,6 +154,8 @@ pub struct HistoryFile {
     awaits_mark: AtomicBool,
     /// This run began before the first entry of a leader, or while the log awaited its mark.
     sees_beginning: bool,
+    /// The log was there before this run, and had no history file. So etcd has created it.
+    is_taken_over: bool,
     is_untouched: watch::Sender<bool>,
 }
 
@@ -199,6 +201,7 @@ impl HistoryFile {
             saved: Mutex::new(vec![saved]),
             awaits_mark: AtomicBool::new(awaits_mark),
             sees_beginning: sees_beginning || awaits_mark,
+            is_taken_over: !found.is_new && earlier.is_none(),
             is_untouched: watch::Sender::new(is_untouched),
         };
         file.complete(History::default());
@@ -213,6 +216,11 @@ impl HistoryFile {
     /// See [`Introduction::is_untouched`](ferrite_lifecycle::history::Introduction::is_untouched).
     pub fn is_untouched(&self) -> bool {
         *self.is_untouched.borrow()
+    }
+
+    /// Whether the member is untouched, and Ferrite has bootstrapped it. etcd can publish itself while its log is untouched.
+    pub fn is_untouched_bootstrap(&self) -> bool {
+        self.is_untouched() && !self.is_taken_over && !self.identity().history.is_restored()
     }
 
     /// Whether the next start may find that the log awaits its mark. The member must not publish itself finally until that ends.

@@ -181,9 +181,7 @@ impl HistoryFilter {
 
     /// Whether this member has bootstrapped, is untouched, and has had no introduction of the member `id`. etcd sends none.
     pub fn lacks_introduction(&self, id: MemberId) -> bool {
-        self.own.is_untouched()
-            && !self.own.identity().history.is_restored()
-            && !self.early.lock().introduced.contains(&id)
+        self.own.is_untouched_bootstrap() && !self.early.lock().introduced.contains(&id)
     }
 
     /// Whether a member whose streams may be open has another history.
