@@ -114,6 +114,14 @@ pub fn disabled() -> Wait {
     )
 }
 
+/// The wait of a member whose log names other members, but whose undamaged files and flags lack their URLs.
+pub fn lacks_peer_urls() -> Wait {
+    wait(
+        "the peer URLs of the other members are lost with it",
+        "Start this member with all members in --initial-cluster",
+    )
+}
+
 /// The wait after an attempt that has failed with this error.
 pub fn failed(error: impl std::fmt::Display) -> Wait {
     wait(format_args!("its repair has failed: {error}"), NO_SOURCE)

@@ -1,11 +1,11 @@
 //! Starts members with the production code, which may repair or rejoin them, and checks that it heals only what is damaged.
 
-use ferrite_lifecycle::Topic;
+use ferrite_lifecycle::{Topic, repair};
 use ferrite_node::StartError;
 use ferrite_node::recovery::recover::Recovered;
 use ferrite_supervisor::start::{Attempt, Start};
 
-use crate::member::{TICK_US, name};
+use crate::member::{TICK_US, initial_cluster, name};
 use crate::moments::Moment;
 use crate::peer_ports::PeerPorts;
 use crate::world::{Event, World};
@@ -77,7 +77,17 @@ impl World {
             _ => return self.fail(format!("{} cannot start: {error}", name(member_index))),
         };
         self.stats.count(counted);
+        self.list_all_members_if_asked(member_index);
         self.crash(member_index);
+    }
+
+    /// The operator takes the way out that a member without the URLs of its peers has logged.
+    fn list_all_members_if_asked(&mut self, member_index: usize) {
+        let all = initial_cluster(self.members.len());
+        let member = &mut self.members[member_index];
+        if (member.supervisor.view().waits).contains(&repair::lacks_peer_urls()) {
+            member.config.initial_cluster = all;
+        }
     }
 
     fn attempt(&mut self, member_index: usize) -> Result<Attempt, StartError> {

@@ -16,7 +16,7 @@ use ferrite_proto::{LogIndex, MemberId, walpb};
 use ferrite_wal::Wal;
 
 use super::Donors;
-use super::fetch::{Fetch, metadata_of};
+use super::fetch::{Fetch, metadata_of, other_members};
 use super::repairer::report_replacement;
 use crate::Supervisor;
 
@@ -27,7 +27,7 @@ pub enum AtStart {
     Repaired,
     /// A later attempt may succeed.
     Wait(Wait),
-    /// There is no other member of Ferrite, or the repair is switched off.
+    /// No other member of Ferrite is known, or the repair is switched off.
     NoHelp(Wait),
 }
 
@@ -56,6 +56,14 @@ pub fn at_start(
     let newest = || Wal::newest_valid_snapshot_on(&**disk.fs(), &dir);
     let record = with_wal_repair(disk, &dir, newest)?.unwrap_or_default();
     let (request, cluster) = read_log(disk, config, &record)?;
+    // The record has only the IDs of the members. Their URLs are in its `.snap` file, which may be lost too.
+    let own_id = request.member_id;
+    let mut ids = (record.conf_state.iter()).flat_map(|it| it.voters.iter().chain(&it.learners));
+    if ids.any(|id| *id != own_id && cluster.member(*id).is_none() && !cluster.is_removed(*id))
+        && other_members(supervisor, &cluster, own_id).is_empty()
+    {
+        return Ok(AtStart::NoHelp(rules::lacks_peer_urls()));
+    }
     let fetch = Fetch {
         disk,
         config,

@@ -225,6 +225,23 @@ async fn a_member_without_a_database_waits_for_another_one_to_start() {
 }
 
 #[tokio::test]
+async fn a_member_that_has_lost_the_urls_of_its_peers_is_repaired_with_those_of_its_flags() {
+    let _shared = beside_others().await;
+    let builder = Cluster::builder().members(3).snapshot_count(10);
+    let cluster = builder.start().await;
+    fill(&cluster.client(0)).await;
+    let member = cluster.member(0);
+    member.await_log("saved snapshot").await;
+    member.terminate().await;
+    std::fs::remove_dir_all(member.data_dir().join("member/snap")).expect("a directory");
+    member.start_once_with(&[cluster.initial_cluster(&[0])]);
+    assert!(!member.exit(WAIT_TIMEOUT).await.success());
+    assert!(member.log_contains("Start this member with all members in --initial-cluster"));
+    member.start_once_with(&[cluster.initial_cluster(&[0, 1, 2])]);
+    serves_all(&cluster, 0).await;
+}
+
+#[tokio::test]
 async fn a_scrub_finds_damage_in_the_database_and_in_the_log() {
     let _shared = beside_others().await;
     let cluster = Cluster::builder()
