@@ -7,6 +7,7 @@ use ferrite_proto::{LogIndex, MemberId, Term};
 
 use crate::generation::Generation;
 use crate::history::Introduction;
+use crate::member_lists::MemberLists;
 use crate::record::Places;
 use crate::succession::{is_misplaced, real_urls, same_urls};
 
@@ -43,8 +44,8 @@ pub struct Gate {
     pub(crate) joiners: BTreeSet<MemberId>,
     /// The IDs that this member does not know, and a listed one does.
     pub(crate) vouched: BTreeSet<MemberId>,
-    /// For an untouched member: whether it has published itself, according to each listed member that was asked.
-    pub(crate) known_by: BTreeMap<MemberId, bool>,
+    /// What an untouched member has learned from the member lists of others.
+    pub(crate) lists: MemberLists,
     /// What this member records for the listed ones.
     pub(crate) generations: BTreeMap<MemberId, Generation>,
     /// Up to this generation, a record of this member holds no news: the member is restrained, or the record does not count.
@@ -81,12 +82,9 @@ impl Gate {
         &self.moves
     }
 
-    /// What the member list of `id` shows in place of an introduction, which etcd does not send. `None` until that member was asked.
-    pub fn introduction_by_list(&self, id: MemberId) -> Option<Introduction> {
-        Some(Introduction {
-            knows_receiver: *self.known_by.get(&id)?,
-            ..Introduction::default()
-        })
+    /// What an untouched member has learned from the member lists of others.
+    pub fn lists(&self) -> &MemberLists {
+        &self.lists
     }
 
     /// The URLs at which a member with this applied membership reaches another one.

@@ -33,6 +33,7 @@ pub mod history;
 pub mod join;
 pub mod log_segments;
 pub mod machine;
+pub mod member_lists;
 pub mod observation;
 pub mod orders;
 mod reason;

@@ -38,9 +38,9 @@ impl Contacts {
         !self.callers.is_subset(&self.asked)
     }
 
-    /// Whether the last search has asked a URL. Until [`Self::note`], these are the callers from before that search.
-    pub(super) fn was_asked(&self, url: &String) -> bool {
-        self.asked.contains(url)
+    /// The URLs that the last search has asked. Until [`Self::note`], these are the callers from before that search.
+    pub(super) fn asked(&self) -> &BTreeSet<String> {
+        &self.asked
     }
 
     pub(super) fn search(&mut self, own_urls: &[String], run: u64, scope: Scope) -> Search {

@@ -8,7 +8,6 @@ use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::{LogIndex, MemberId};
 
 use super::event::{Action, Event, Task, Work};
-use super::routes::known_by;
 use super::state::{Machine, Phase};
 use super::tasks::of_own_history;
 use crate::answer::{Answer, Answers};
@@ -177,7 +176,9 @@ impl Machine {
         self.run.vouched = self
             .sight(seen, &own, &answers)
             .vouched(believes_bystanders);
-        self.run.known_by = known_by(seen, &answers, |url| self.contacts.was_asked(url));
+        if seen.is_untouched {
+            (self.run.lists).note(seen.id(), &answers, self.contacts.asked());
+        }
         if is_removed(
             seen.identity,
             &self.standing(seen),

@@ -1,16 +1,14 @@
 //! Keeps the standing of a running member current, and derives its gate from that.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ferrite_injected_bugs::injected_bug;
-use ferrite_membership::{Cluster, Member};
+use ferrite_membership::Cluster;
 use ferrite_proto::{LogIndex, MemberId, Term};
 
 use super::state::Machine;
-use crate::answer::{Answers, Running, running_at};
+use crate::answer::{Answers, Running};
 use crate::gate::{Gate, Restraint};
-use crate::history::has_published;
 use crate::join::process::Process;
 use crate::join::sight::Sight;
 use crate::observation::Observation;
@@ -203,7 +201,7 @@ impl Machine {
         let mut gate = Gate {
             is_forced: self.gate.is_forced,
             vouched: self.run.vouched.clone(),
-            known_by: self.run.known_by.clone(),
+            lists: self.run.lists.clone(),
             token: self.gate.token,
             other_tokens: self.run.other_tokens.clone(),
             ..Gate::default()
@@ -276,22 +274,4 @@ impl Machine {
         let ids = standing.listing.places.keys().chain(removed);
         ids.filter(|id| **id != own_id).map(route).collect()
     }
-}
-
-/// For an untouched member: whether it has published itself, according to each of its members that has answered or has called.
-///
-/// A caller that does not answer counts as one that knows of no publication. It may have a new URL, and etcd would admit it too.
-pub(super) fn known_by(
-    seen: &Observation,
-    answers: &Answers,
-    has_called: impl Fn(&String) -> bool,
-) -> BTreeMap<MemberId, bool> {
-    let members = seen.cluster.members.values().filter(|_| seen.is_untouched);
-    let statement_of = |member: &Member| match running_at(answers, &member.peer_urls) {
-        Some(it) => Some(it.cluster.member(seen.id()).is_some_and(has_published)),
-        None => member.peer_urls.iter().any(&has_called).then_some(false),
-    };
-    members
-        .filter_map(|member| Some((member.id, statement_of(member)?)))
-        .collect()
 }

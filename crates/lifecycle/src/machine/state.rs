@@ -17,6 +17,7 @@ use crate::generation::Generation;
 use crate::join::health::Health;
 use crate::join::hindrance::Hindrance;
 use crate::join::replacement::Replacement;
+use crate::member_lists::MemberLists;
 use crate::observation::Observation;
 use crate::orders::Orders;
 use crate::record::{Listing, Places, Record, Standing};
@@ -79,7 +80,7 @@ pub(super) struct RunState {
     /// See [`Gate`].
     pub(super) vouched: BTreeSet<MemberId>,
     /// See [`Gate`].
-    pub(super) known_by: BTreeMap<MemberId, bool>,
+    pub(super) lists: MemberLists,
     /// See [`Gate`].
     pub(super) other_tokens: BTreeMap<MemberId, u64>,
     /// The members that have refused its connections, because its ID is removed.

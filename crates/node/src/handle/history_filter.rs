@@ -260,6 +260,17 @@ mod tests {
     }
 
     #[test]
+    fn only_a_log_that_ferrite_has_bootstrapped_is_judged_by_member_lists() {
+        let directory = tempfile::tempdir().expect("a directory");
+        assert!(start(&directory).lacks_introduction(LEADER));
+        assert!(start(&directory).lacks_introduction(LEADER), "a restart");
+        // etcd writes the same log, but not this file.
+        let config = crate::config::tests::alone(directory.path());
+        std::fs::remove_file(config.member_dir().join("history")).expect("a history file");
+        assert!(!start(&directory).lacks_introduction(LEADER));
+    }
+
+    #[test]
     fn a_member_without_a_mark_states_a_final_publication_too() {
         let directory = tempfile::tempdir().expect("a directory");
         let (filter, urls) = (start(&directory), vec!["http://a:1".to_owned()]);

@@ -63,14 +63,17 @@ impl SenderCheck<'_> {
     }
 
     /// The same for a raft message of a sender whose introduction [this member lacks](HistoryFilter::lacks_introduction).
-    /// The message is dropped until the sender was asked for its member list, which takes the place of the introduction.
+    /// The member lists take the place of the introduction, so the message is dropped until the sender was asked for its list.
+    /// A sender that is not listed here was asked before [its request was admitted](Self::admits_address).
     pub fn admits_by_list(&self, from: MemberId, end: impl FnOnce(String)) -> bool {
-        let Some(member) = self.cluster.member(from) else {
-            return true;
-        };
-        self.keeper.note_caller(&member.peer_urls.join(","));
-        let other = self.keeper.gate().introduction_by_list(from);
-        other.is_some_and(|other| self.judge(from, other, end))
+        (self.cluster.member(from)).is_none_or(|member| self.ask_for_list(&member.peer_urls))
+            && self.judge(from, self.keeper.gate().lists().introduction(), end)
+    }
+
+    /// Lets the next round ask the process with these peer URLs for its member list. Returns whether the last round has asked it.
+    fn ask_for_list(&self, urls: &[String]) -> bool {
+        self.keeper.note_caller(&urls.join(","));
+        self.keeper.gate().lists().has_asked(urls)
     }
 
     fn judge(&self, from: MemberId, other: Introduction, end: impl FnOnce(String)) -> bool {
@@ -103,8 +106,12 @@ impl SenderCheck<'_> {
             .admits(&self.cluster, from, sender, &stated);
         if !admits {
             self.keeper.note_caller(urls);
+            return false;
         }
-        admits
+        // Only a request names the URLs of a sender that is not listed here.
+        let needs_list =
+            self.history.lacks_introduction(from) && self.cluster.member(from).is_none();
+        !needs_list || self.ask_for_list(&stated)
     }
 
     /// See [`Gate::has_moved_for`].

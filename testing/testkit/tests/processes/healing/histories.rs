@@ -268,6 +268,10 @@ async fn bootstrap_under_a_used_id(candidate: ServerKind, voter: ServerKind) {
     let _shared = beside_others().await;
     let kinds = [Ferrite, candidate, voter];
     let cluster = Cluster::builder().kinds(&kinds).start().await;
+    refuses_its_vote_after_a_bootstrap(&cluster).await;
+}
+
+async fn refuses_its_vote_after_a_bootstrap(cluster: &Cluster) {
     cluster.wait_healthy().await;
     let (candidate, voter) = (cluster.member(1), cluster.member(2));
     wait_until("the candidate knows that the voter has run", async || {
@@ -297,6 +301,42 @@ async fn a_member_that_bootstraps_under_its_used_id_does_not_vote() {
 async fn a_voter_that_bootstraps_under_its_used_id_does_not_vote_for_etcd() {
     bootstrap_under_a_used_id(Etcd, Witness).await;
     bootstrap_under_a_used_id(Etcd35, Ferrite).await;
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_voter_that_bootstraps_under_its_used_id_does_not_vote_for_etcd_that_was_added_later() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder()
+        .kinds(&[Ferrite, Etcd, Ferrite])
+        .extra_args_at(1, &["--initial-cluster-state=existing"])
+        .build();
+    let founders = cluster.initial_cluster(&[0, 2]);
+    for index in [0, 2] {
+        cluster.member(index).start_as_with(Ferrite, &[&founders]);
+    }
+    put_until_accepted(&cluster.client(2), "before").await;
+    add_voter(&cluster, cluster.member(1)).await;
+    refuses_its_vote_after_a_bootstrap(&cluster).await;
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_late_founder_follows_etcd_that_was_added_before_its_start() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder()
+        .kinds(&[Ferrite, Ferrite, Ferrite, Etcd])
+        .extra_args(&["--strict-reconfig-check=false"])
+        .extra_args_at(3, &["--initial-cluster-state=existing"])
+        .build();
+    let founders = cluster.initial_cluster(&[0, 1, 2]);
+    let start_founder = |index| cluster.member(index).start_as_with(Ferrite, &[&founders]);
+    [0, 1].into_iter().for_each(start_founder);
+    put_until_accepted(&cluster.client(1), "before").await;
+    add_voter(&cluster, cluster.member(3)).await;
+    cluster.move_leader(3).await;
+    start_founder(2);
+    put_until_accepted(&cluster.client(2), "after").await;
 }
 
 #[tokio::test]
