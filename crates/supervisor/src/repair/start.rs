@@ -62,7 +62,10 @@ pub fn at_start(
     if ids.any(|id| *id != own_id && cluster.member(*id).is_none() && !cluster.is_removed(*id))
         && other_members(supervisor, &cluster, own_id).is_empty()
     {
-        return Ok(AtStart::NoHelp(rules::lacks_peer_urls()));
+        return Ok(match config.join {
+            Some(_) => AtStart::Wait(rules::failed("no other member answers at --join")),
+            None => AtStart::NoHelp(rules::lacks_peer_urls()),
+        });
     }
     let fetch = Fetch {
         disk,

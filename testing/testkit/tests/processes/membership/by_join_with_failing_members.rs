@@ -5,7 +5,8 @@ use std::time::Duration;
 use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls, pb, put_until_accepted};
 
 use super::by_join::{
-    machines, members_until, new_url, order, says, start, start_at, three_voters, vote,
+    machines, members_until, new_url, order, says, start, start_at, steady_machines, three_voters,
+    vote,
 };
 use crate::beside_others;
 
@@ -133,5 +134,23 @@ async fn an_update_that_would_need_a_hanging_disk_is_refused() {
     );
     let forwarded = cluster.client(1).cluster().member_update(update).await;
     assert!(forwarded.is_err());
+    put_until_accepted(&cluster.client(0), "after").await;
+}
+
+#[tokio::test]
+async fn a_member_that_has_lost_the_urls_of_its_peers_waits_until_one_answers() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(steady_machines(3).snapshot_count(5)).await;
+    for key in ["a", "b", "c", "d", "e", "f"] {
+        put_until_accepted(&cluster.client(0), key).await;
+    }
+    says(&cluster, 0, "saved snapshot").await;
+    for member in cluster.members() {
+        member.terminate().await;
+    }
+    std::fs::remove_dir_all(cluster.member(0).data_dir().join("member/snap")).expect("a directory");
+    start(&cluster, &[0], &[&cluster.initial_cluster(&[0])]);
+    says(&cluster, 0, "no other member answers at --join").await;
+    start(&cluster, &[1, 2], &[]);
     put_until_accepted(&cluster.client(0), "after").await;
 }
