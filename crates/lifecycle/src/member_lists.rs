@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use ferrite_proto::MemberId;
 
 use crate::answer::Answers;
-use crate::history::{Introduction, has_published};
+use crate::history::has_published;
 
 /// The result of the questions of an untouched member.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MemberLists {
     /// The URLs that have answered in the last round, or have called before it.
     asked: BTreeSet<String>,
-    /// Whether any list has shown that the member has published itself.
+    /// Whether the list of any member of etcd has shown that the member has published itself.
     shows_publication: bool,
 }
 
@@ -25,7 +25,9 @@ impl MemberLists {
         for (url, answer) in answers {
             if let Some(it) = answer.running() {
                 self.asked.insert(url.clone());
-                self.shows_publication |= it.cluster.member(own_id).is_some_and(has_published);
+                // A member of Ferrite states this in its introduction.
+                self.shows_publication |=
+                    it.role().is_none() && it.cluster.member(own_id).is_some_and(has_published);
             }
         }
     }
@@ -35,11 +37,8 @@ impl MemberLists {
         urls.iter().any(|url| self.asked.contains(url))
     }
 
-    /// What the lists say, as the introduction of any sender.
-    pub fn introduction(&self) -> Introduction {
-        Introduction {
-            knows_receiver: self.shows_publication,
-            ..Introduction::default()
-        }
+    /// Whether a member of etcd remembers that this member has run. The log of an untouched bootstrap is then lost.
+    pub fn shows_publication(&self) -> bool {
+        self.shows_publication
     }
 }

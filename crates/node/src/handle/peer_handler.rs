@@ -65,7 +65,8 @@ impl Handler for PeerHandler {
             return Ok(());
         }
         let end = |reason| self.end_with_lost_log(reason);
-        if self.history.lacks_introduction(msg.from) && !self.check().admits_by_list(msg.from, end)
+        if self.history.own().is_untouched_bootstrap()
+            && !self.check().admits_early_message(msg.from, end)
         {
             return Ok(());
         }

@@ -59,28 +59,12 @@ impl SenderCheck<'_> {
         // An outdated address can lead a request for another member here.
         other.knows_receiver &= to.is_some_and(|to| are_related(self.id(), to));
         other.expects_mark &= to == Some(self.id());
-        self.judge(from, other, end)
-    }
-
-    /// The same for a raft message of a sender whose introduction [this member lacks](HistoryFilter::lacks_introduction).
-    /// The member lists take the place of the introduction, so the message is dropped until the sender was asked for its list.
-    /// A sender that is not listed here was asked before [its request was admitted](Self::admits_address).
-    pub fn admits_by_list(&self, from: MemberId, end: impl FnOnce(String)) -> bool {
-        (self.cluster.member(from)).is_none_or(|member| self.ask_for_list(&member.peer_urls))
-            && self.judge(from, self.keeper.gate().lists().introduction(), end)
-    }
-
-    /// Lets the next round ask the process with these peer URLs for its member list. Returns whether the last round has asked it.
-    fn ask_for_list(&self, urls: &[String]) -> bool {
-        self.keeper.note_caller(&urls.join(","));
-        self.keeper.gate().lists().has_asked(urls)
-    }
-
-    fn judge(&self, from: MemberId, other: Introduction, end: impl FnOnce(String)) -> bool {
-        let explain = match self
-            .history
-            .judge(&self.keeper.gate(), &self.cluster, from, other)
-        {
+        let gate = self.keeper.gate();
+        let verdict = match self.is_remembered_by_etcd() {
+            true => Verdict::LogIsLost,
+            false => self.history.judge(&gate, &self.cluster, from, other),
+        };
+        let explain = match verdict {
             Verdict::Admit => return true,
             Verdict::Refuse => return false,
             Verdict::LogIsLost => log_fault::explain_used_id,
@@ -88,6 +72,32 @@ impl SenderCheck<'_> {
         };
         end(explain(self.id(), &self.config.data_dir));
         false
+    }
+
+    /// The same for a raft message to a member that has bootstrapped and is untouched.
+    /// A message of etcd is dropped until its sender was asked for its member list.
+    /// A sender that is not listed here was asked before [its request was admitted](Self::admits_address).
+    pub fn admits_early_message(&self, from: MemberId, end: impl FnOnce(String)) -> bool {
+        let is_asked = !self.history.lacks_introduction(from)
+            || (self.cluster.member(from)).is_none_or(|it| self.ask_for_list(&it.peer_urls));
+        // This is read second, so it includes the answer of a sender that counts as asked.
+        if self.is_remembered_by_etcd() {
+            end(log_fault::explain_used_id(self.id(), &self.config.data_dir));
+            return false;
+        }
+        is_asked
+    }
+
+    /// Whether this member has bootstrapped under an ID that has been in use according to a member of etcd.
+    fn is_remembered_by_etcd(&self) -> bool {
+        self.history.own().is_untouched_bootstrap()
+            && self.keeper.gate().lists().shows_publication()
+    }
+
+    /// Lets the next round ask the process with these peer URLs for its member list. Returns whether the last round has asked it.
+    fn ask_for_list(&self, urls: &[String]) -> bool {
+        self.keeper.note_caller(&urls.join(","));
+        self.keeper.gate().lists().has_asked(urls)
     }
 
     /// See [`HistoryFilter::note_answer`].
@@ -108,10 +118,11 @@ impl SenderCheck<'_> {
             self.keeper.note_caller(urls);
             return false;
         }
-        // Only a request names the URLs of a sender that is not listed here.
-        let needs_list =
-            self.history.lacks_introduction(from) && self.cluster.member(from).is_none();
-        !needs_list || self.ask_for_list(&stated)
+        // Each member of etcd that connects is asked, also one that sends no message. Only a request names the URLs of a sender
+        // that is not listed here, so that sender is refused until it was asked.
+        !self.history.lacks_introduction(from)
+            || self.ask_for_list(&stated)
+            || self.cluster.member(from).is_some()
     }
 
     /// See [`Gate::has_moved_for`].

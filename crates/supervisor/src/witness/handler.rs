@@ -55,8 +55,8 @@ impl Shared {
 impl Handler for Shared {
     fn receive(&self, mut message: Message) -> Result<(), ReceiveError> {
         let end = |reason| self.end_with_lost_log(reason);
-        if self.history.lacks_introduction(message.from)
-            && !self.check().admits_by_list(message.from, end)
+        if self.history.own().is_untouched_bootstrap()
+            && !self.check().admits_early_message(message.from, end)
         {
             return Ok(());
         }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite, Ferrite02, Witness};
 use ferrite_testkit::{
-    Builder, Cluster, Member, WAIT_TIMEOUT, calls, pb, put_until_accepted, wait_until,
+    Builder, Cluster, Member, WAIT_TIMEOUT, calls, pb, put_until_accepted, requests, wait_until,
 };
 
 use super::mistakes::{add_voter, mount, unmount};
@@ -318,6 +318,41 @@ async fn a_voter_that_bootstraps_under_its_used_id_does_not_vote_for_etcd_that_w
     put_until_accepted(&cluster.client(2), "before").await;
     add_voter(&cluster, cluster.member(1)).await;
     refuses_its_vote_after_a_bootstrap(&cluster).await;
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_voter_that_bootstraps_under_its_used_id_ends_if_only_a_learner_of_etcd_remembers_it() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder()
+        .kinds(&[Ferrite, Etcd, Ferrite])
+        .extra_args_at(1, &["--initial-cluster-state=existing"])
+        .build();
+    let (learner, voter) = (cluster.member(1), cluster.member(2));
+    let founders = cluster.initial_cluster(&[0, 2]);
+    for index in [0, 2] {
+        cluster.member(index).start_as_with(Ferrite, &[&founders]);
+    }
+    put_until_accepted(&cluster.client(2), "before").await;
+    wait_until("the learner is added", async || {
+        let request = requests::add_learner(learner.peer_url());
+        let _refused = cluster.client(0).cluster().member_add(request).await;
+        calls::members(&cluster.client(0)).await.len() == 3
+    })
+    .await;
+    learner.start();
+    learner.await_log("ready to serve client requests").await;
+    // A write makes the learner's commit index durable.
+    put(&cluster.client(0), "after", "1").await;
+    learner.terminate().await;
+    cluster.member(0).kill9();
+    wipe(voter);
+    voter.start();
+    voter.await_log("serving peer traffic").await;
+    // A learner never campaigns, so the voter gets no message from it.
+    learner.start();
+    assert!(!voter.exit(WAIT_TIMEOUT).await.success());
+    assert!(voter.log_contains("has bootstrapped again"));
 }
 
 #[tokio::test]
