@@ -309,10 +309,10 @@ impl Builder {
     }
 }
 
-/// Chooses a member's number of client threads from the name of the test and `FERRITE_SEED`, whatever the machine's cores.
+/// Chooses a member's number of client threads from the name of the test and the seed of the run, whatever the machine's cores.
 fn client_threads(member: usize) -> u64 {
     let mut hasher = DefaultHasher::new();
-    let seed = std::env::var_os("FERRITE_SEED");
+    let seed = std::env::var_os("FERRITE_SEED").or(std::env::var_os("FERRITE_FIRST_SEED"));
     (std::thread::current().name(), seed, member).hash(&mut hasher);
     1 + hasher.finish() % 8
 }

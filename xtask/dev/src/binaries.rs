@@ -91,7 +91,7 @@ fn build(root: &Path, profile: Profile) -> Result<()> {
     if !program.exists() {
         let first = match profile {
             Profile::Release => "several minutes",
-            Profile::Cluster => "two to four minutes on two cores",
+            Profile::Cluster => "a few minutes on two cores",
         };
         say(&format!(
             "building etcd, etcdctl and etcdutl: the first build takes {first}, later ones seconds …"

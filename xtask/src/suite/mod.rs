@@ -181,9 +181,10 @@ impl Suite {
         }
     }
 
-    /// Returns a command with the environment of the tests. In CI it has a time limit.
+    /// Returns a command with the environment of the tests. In CI, [`Tier::All`] gives it a time limit.
+    /// The quick tier has none, because it also runs on macOS, which lacks the program `timeout`.
     fn command(&self, program: impl AsRef<OsStr>) -> Command {
-        if !in_ci() || self.tier == Tier::Long {
+        if !in_ci() || self.tier != Tier::All {
             return self.with_environment(Command::new(program));
         }
         let mut command = Command::new("timeout");
