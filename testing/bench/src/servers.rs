@@ -229,7 +229,10 @@ impl Cluster {
         let data_dir = self.data_dir(index);
         let begun = Instant::now();
         self.spawn(index)?;
-        self.ready().await?;
+        tokio::select! {
+            ready = self.ready() => ready?,
+            error = keep_writing(&mut voter) => return Err(error),
+        }
         let took = begun.elapsed();
         self.members.pop();
         let id = added.member.unwrap_or_default().id;
@@ -430,6 +433,23 @@ pub(crate) async fn await_serving(
     let log = launch::read_log(log);
     let last = log.lines().next_back().unwrap_or_default();
     Err(Error::msg(format!("{name} {problem}: {last}")))
+}
+
+/// Writes a key twice a second, until a write fails.
+///
+/// A member of etcd that has installed a snapshot does not advance its applied index until it applies another entry.
+/// Until then it refuses its own publication as one of "too many requests", and does not serve.
+async fn keep_writing(client: &mut Client) -> Error {
+    loop {
+        let request = pb::PutRequest {
+            key: "beside the learner".into(),
+            ..Default::default()
+        };
+        if let Err(status) = client.put(request).await {
+            return Error::call("writing beside a new learner")(status);
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
 }
 
 /// A learner takes only serializable reads.
