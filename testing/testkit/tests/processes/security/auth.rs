@@ -886,6 +886,30 @@ async fn permission_checks_added_after_etcd_3_5_are_enforced() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_needs_the_right_to_read_a_previous_value() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().extra_args(&[CHEAP]).start().await;
+    let free = cluster.client(0);
+    add_role(&free, "r").await.unwrap();
+    permit(&free, "r", Type::Write, "w", "").await.unwrap();
+    add_user(&free, "u", "pw").await.unwrap();
+    grant_role(&free, "u", "r").await.unwrap();
+    switch_on(&free).await;
+    let user = login(&cluster, 0, "u", "pw").await;
+
+    txn(&user, &[], vec![put_op("w", 0)], vec![]).await.unwrap();
+    let with_previous = requests::op(Op::RequestPut(pb::PutRequest {
+        prev_kv: true,
+        ..requests::leased_put("w", "v", 0)
+    }));
+    refused(
+        txn(&user, &[], vec![with_previous], vec![]).await,
+        Code::PermissionDenied,
+        DENIED,
+    );
+}
+
 /// Sends a plain HTTP request and returns the whole answer.
 async fn get(endpoint: &str, path: &str) -> String {
     let address = endpoint.trim_start_matches("http://");
