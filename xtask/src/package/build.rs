@@ -1,7 +1,7 @@
 //! The release build of the packages, whose programs contain no path of this machine.
 //!
 //! `etcd` is compiled twice. The first program counts how often each part of its code runs while the load generator sends
-//! typical requests. With these counts the compiler optimises the second one, which needs about a sixth less CPU time.
+//! typical requests. With these counts the compiler optimises the second one, which needs less CPU time.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
