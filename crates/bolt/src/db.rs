@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::opening::{Opening, Options};
 use crate::read::ReadTx;
 use crate::shared::Inner;
-use crate::storage::{DiskFile, PageFile};
+use crate::storage::PageFile;
 use crate::walk::{Threads, compute_checksums};
 use crate::write::WriteTx;
 use std::fs::File;
@@ -72,10 +72,7 @@ impl Db {
     /// # Errors
     /// The same as for [`Db::open_on`].
     pub fn open_file(file: &File, options: Options) -> Result<Db, Error> {
-        let file = file
-            .try_clone()
-            .map_err(|e| Error::io("duplicate a descriptor", e))?;
-        Db::open_on(Arc::new(DiskFile::unlocked(file)), options)
+        Db::new(Opening::in_file(file, options)?)
     }
 
     /// Opens or creates a database on any [`PageFile`].

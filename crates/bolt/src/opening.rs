@@ -1,6 +1,7 @@
 //! Opens a database in two steps, so that its owner can look for the checksums that belong to the last commit.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -70,6 +71,17 @@ impl Opening {
             path: Some(path.to_path_buf()),
             ..Opening::on(Arc::new(file), options)?
         })
+    }
+
+    /// Opens or creates a database in an open file that no other process uses. The file needs no name.
+    ///
+    /// # Errors
+    /// The file is unreadable, or has no valid meta page.
+    pub fn in_file(file: &File, options: Options) -> Result<Self, Error> {
+        let file = file
+            .try_clone()
+            .map_err(|e| Error::io("duplicate a descriptor", e))?;
+        Opening::on(Arc::new(DiskFile::unlocked(file)), options)
     }
 
     /// Opens or creates a database on any [`PageFile`].

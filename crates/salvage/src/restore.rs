@@ -12,7 +12,7 @@ use std::os::unix::fs::{DirBuilderExt, DirEntryExt, MetadataExt, OpenOptionsExt,
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ferrite_bolt::{Db, Options, WriteTx};
+use ferrite_bolt::{Db, Opening, Options, WriteTx};
 use ferrite_cli::progress::{Progress, Unit};
 use ferrite_membership::bootstrap::{BOOTSTRAP_TERM, conf_change_for_bootstrap};
 use ferrite_membership::initial::{check_url, same_urls, verify_bootstrap};
@@ -262,7 +262,16 @@ impl Restore {
             self.copy(&source, &named)?;
             (&named, self.open_copy(&named)?)
         };
-        self.examine(&db)?;
+        self.check_structure(&db)?;
+        drop(db);
+        // The pages are compared with the file's stamp, and the commit below gets a new one. So later damage is noticed at the first start.
+        let opening = match self.is_prepared {
+            true => Opening::in_file(&source, Options::default()),
+            false => Opening::at(&named, Options::default(), |_| false),
+        };
+        let db = (opening.and_then(|it| Db::with_checksums(it, None)))
+            .map_err(Error::database(&self.snapshot))?;
+        self.check_content(&db)?;
 
         let entries = conf_change_for_bootstrap(cluster.members.values());
         let conf_state = cluster.conf_state();
@@ -397,15 +406,19 @@ impl Restore {
     }
 
     /// Verifies every page. The hash only proves that the file was transferred correctly.
-    fn examine(&self, db: &Db) -> Result<(), Error> {
-        let damage = Error::database(&self.snapshot);
-        let problems = db.check().map_err(&damage)?;
+    fn check_structure(&self, db: &Db) -> Result<(), Error> {
+        let problems = db.check().map_err(Error::database(&self.snapshot))?;
         if !problems.is_empty() {
             return Err(Error::Integrity {
                 problems: problems.iter().map(ToString::to_string).collect(),
             });
         }
-        db.verify_stamp().map_err(&damage)?;
+        Ok(())
+    }
+
+    /// Verifies that the file is a database of etcd.
+    fn check_content(&self, db: &Db) -> Result<(), Error> {
+        let damage = Error::database(&self.snapshot);
         let tx = db.begin_read().map_err(&damage)?;
         let bucket = |bucket: Bucket| {
             let found = tx.bucket(bucket.name().as_bytes()).map_err(&damage)?;

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use ferrite_bolt::{Bucket, BucketMut, Db, Error as BoltError, Options, ReadTx};
+use ferrite_bolt::{Bucket, BucketMut, Db, Error as BoltError, Opening, Options, ReadTx};
 use ferrite_cli::go_text;
 use ferrite_cli::progress::{Progress, Unit};
 use ferrite_datadir::defrag::read_batch;
@@ -121,8 +121,15 @@ fn fill(old: &Db, path: &Path, temporary: &Path) -> Result<Db, Error> {
         page_size: Some(old.page_size()),
         ..Options::default()
     };
-    let new = Db::open(temporary, options).map_err(&new_error)?;
     let tx = old.begin_read().map_err(Error::database(path))?;
+    // A file of etcd gets no stamp, because a member recognizes such a file by that.
+    let new = match tx.stamp() {
+        Some(_) => {
+            Opening::at(temporary, options, |_| false).and_then(|it| Db::with_checksums(it, None))
+        }
+        None => Db::open(temporary, options),
+    };
+    let new = new.map_err(&new_error)?;
     let progress = Progress::new("defragmenting", Unit::Bytes, Some(old.in_use_bytes()));
     Copy {
         from: &tx,

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
 use ferrite_proto::{LogIndex, Term};
 
 use crate::error::Error;
@@ -18,7 +19,7 @@ pub enum RecoverError {
     Running(PathBuf),
     #[error("{}: {}", .0.display(), .1.interruption())]
     Interrupted(PathBuf, Purpose),
-    #[error("{} is damaged: {finding}. Its log ends at term {}, index {}. Take another survivor or a backup, or salvage it first with etcdutl verify --accept-damage; see docs/recover/salvage.md", path.display(), end.0, end.1)]
+    #[error("{} is damaged: {finding}. Its log ends at term {}, index {}. {} If this member is the newest, restore a recent backup, or salvage it with etcdutl verify --accept-damage; see docs/recover/disaster-recovery.md, \"The quorum is lost\"", path.display(), end.0, end.1, comparison(end.0))]
     Damaged {
         path: PathBuf,
         finding: String,
@@ -41,6 +42,16 @@ pub enum RecoverError {
     Step(SalvageError),
     #[error(transparent)]
     File(#[from] Error),
+}
+
+/// What the end of a log in this term is good for.
+fn comparison(term: Term) -> &'static str {
+    match term == BOOTSTRAP_TERM {
+        true => {
+            "It has no entry of a leader, as after a restore, so these numbers cannot be compared with those of an earlier cluster."
+        }
+        false => "Compare these numbers with those of the other survivors.",
+    }
 }
 
 impl From<SalvageError> for RecoverError {

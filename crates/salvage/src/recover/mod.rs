@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use ferrite_datadir::disk::Disk;
 use ferrite_datadir::orders_file::write_recovered;
-use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
 use ferrite_mvcc::schema::Bucket;
 use ferrite_proto::etcdserverpb::{AlarmMember, AlarmType};
 use prost::Message;
@@ -92,11 +91,10 @@ fn recover(
     }
     let survivor = Survivor::read(dirs, recovery.timeout)?;
     // The result of an earlier run stays as it is until it has had a leader.
-    let is_origin = |kept: &PathBuf| {
-        Outcome::load(kept).is_ok_and(|it| it.cluster_id == survivor.facts.cluster_id)
-    };
-    if survivor.facts.last_term == BOOTSTRAP_TERM
-        && let Some(kept) = target.kept_dirs()?.into_iter().find(is_origin)
+    let has_made =
+        |kept: &Path, id| Outcome::load(kept).is_ok_and(|it| it.cluster_id == format!("{id:x}"));
+    if let Some(id) = survivor.unled_cluster_id
+        && let Some(kept) = target.kept_dirs()?.into_iter().find(|it| has_made(it, id))
     {
         target.conclude(&kept)?;
         return Ok(kept);

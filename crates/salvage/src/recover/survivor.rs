@@ -14,11 +14,12 @@ use ferrite_datadir::history_file::read_record;
 use ferrite_datadir::metadata::DatabaseMetadata;
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::history::History;
+use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
 use ferrite_membership::{Cluster, ClusterId, Member};
 use ferrite_mvcc::Backend;
 use ferrite_proto::etcdserverpb::AlarmType;
 use ferrite_proto::raftpb::{ConfChange, EntryType};
-use ferrite_proto::{LogIndex, walpb};
+use ferrite_proto::{LogIndex, Term, walpb};
 use ferrite_wal::names::snap_db_name;
 use prost::Message;
 
@@ -27,6 +28,7 @@ use super::error::RecoverError;
 use crate::error::Error;
 use crate::salvage::error::SalvageError;
 use crate::salvage::log::Log;
+use crate::salvage::old_log::LogPosition;
 use crate::salvage::replay;
 use crate::salvage::swap::{HISTORY_FILE, Purpose, Target};
 use crate::{file, verify};
@@ -34,6 +36,8 @@ use crate::{file, verify};
 const UNLISTED: &str =
     "this member was removed or has not caught up, so its cluster may have gone on without it";
 const LOG_FAULT: &str = "member/log-fault says that this log lacks acknowledged entries, or differs from that of the others";
+const SALVAGED: &str = "this member was salvaged, and lacks the keys that the salvage has reported as lost. The cluster ID and the numbers are those from before the salvage, but the member IDs are new";
+const UNLED: &str = "this log has no entry of a leader, as after a restore, so its term and index cannot be compared with those of an earlier cluster";
 const CORRUPT: &str =
     "the alarm CORRUPT concerns this member, and stays raised until etcdctl alarm disarm";
 
@@ -85,8 +89,13 @@ impl Directories {
         }
     }
 
-    /// Opens the database with which the member would start, if it is sound.
-    fn database(&self, log: &Log, timeout: Duration) -> Result<Db, RecoverError> {
+    /// Opens the database with which the member would start, if it is sound. The error for a damaged one names `end`.
+    fn database(
+        &self,
+        log: &Log,
+        end: (Term, LogIndex),
+        timeout: Duration,
+    ) -> Result<Db, RecoverError> {
         let files = DatabaseFiles::of(&self.data);
         let verified = |path: &Path| {
             let (damage, applied) = verify::find_damage(path, Some(&files), timeout, |_, _| {})?;
@@ -94,7 +103,7 @@ impl Directories {
                 Err(RecoverError::Damaged {
                     path: path.to_owned(),
                     finding,
-                    end: log.end(),
+                    end,
                 })
             })
         };
@@ -145,8 +154,12 @@ fn is_database_of(path: &Path, record: &walpb::Snapshot, timeout: Duration) -> R
 
 /// A stopped member with sound files.
 pub struct Survivor {
+    /// For a salvaged member, these rank it in the cluster from before the salvage.
     pub facts: Facts,
+    /// The cluster that the facts describe, and that a recovery replaces.
     pub cluster_id: ClusterId,
+    /// The cluster of the current log, if that has no entry of a leader.
+    pub unled_cluster_id: Option<ClusterId>,
     /// The state after the last entry. Its changes are never committed to the old database.
     pub state: Applier,
     /// Whether the alarm CORRUPT names this member, or the whole cluster.
@@ -164,7 +177,9 @@ impl Survivor {
             return Err(RecoverError::Empty(dirs.data.clone()));
         }
         let files = DatabaseFiles::of(&dirs.data);
-        let mut state = load(&dirs.database(&log, timeout)?, &log, &files.database)?;
+        let salvaged = LogPosition::before_salvage(&dirs.member_dir(), &log)?;
+        let end = salvaged.map_or(log.end(), |it| (it.last_term, it.last_index));
+        let mut state = load(&dirs.database(&log, end, timeout)?, &log, &files.database)?;
         let applied = state.progress();
         let (last_term, last_index) = match log.is_outdated(applied, state.cluster().version) {
             true => (applied.term, applied.index),
@@ -178,7 +193,17 @@ impl Survivor {
         let has_corrupt_alarm = (state.alarms().list(AlarmType::Corrupt).iter())
             .any(|alarm| [0, log.member_id.0].contains(&alarm.member_id));
         let is_marked = dirs.member_dir().join(fault_marker::FILE).exists();
+        let ranked = salvaged.unwrap_or(LogPosition {
+            cluster_id: log.cluster_id,
+            history: dirs.history(&log, cluster)?,
+            last_term,
+            last_index,
+            commit_index: log.commit.max(applied.index),
+            revision: state.store().current_revision(),
+        });
         let warnings = [
+            salvaged.map(|_| SALVAGED),
+            (ranked.last_term == BOOTSTRAP_TERM).then_some(UNLED),
             (member.role == Role::Unlisted).then_some(UNLISTED),
             is_marked.then_some(LOG_FAULT),
             has_corrupt_alarm.then_some(CORRUPT),
@@ -186,18 +211,19 @@ impl Survivor {
         let others = cluster.members.values().filter(|it| it.id != log.member_id);
         let facts = Facts {
             data_dir: dirs.data.display().to_string(),
-            cluster_id: format!("{:x}", log.cluster_id),
-            history: dirs.history(&log, cluster)?,
+            cluster_id: format!("{:x}", ranked.cluster_id),
+            history: ranked.history,
             member,
-            last_term,
-            last_index,
-            commit_index: log.commit.max(applied.index),
-            revision: state.store().current_revision(),
+            last_term: ranked.last_term,
+            last_index: ranked.last_index,
+            commit_index: ranked.commit_index,
+            revision: ranked.revision,
             others: others.map(MemberFacts::from).collect(),
             warnings: warnings.into_iter().flatten().map(str::to_owned).collect(),
         };
         Ok(Survivor {
-            cluster_id: log.cluster_id,
+            cluster_id: ranked.cluster_id,
+            unled_cluster_id: (last_term == BOOTSTRAP_TERM).then_some(log.cluster_id),
             facts,
             state,
             has_corrupt_alarm,

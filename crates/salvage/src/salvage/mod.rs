@@ -4,13 +4,14 @@
 //! 2. Its revisions are copied to a `draft`. `indexed` or `unindexed` fills the holes. A put whose value is lost stays as a
 //!    placeholder, so that it still hides the older values of its key.
 //! 3. `replay` applies the rest of the log, and deletes the keys whose value is unknown.
-//! 4. The draft is compacted at a raised revision, and restored like a snapshot.
+//! 4. The draft is compacted at a raised revision, and restored like a snapshot. `old_log` records where the replaced log ended.
 //! 5. [`swap`] keeps the old files and installs the new ones. Until then no old file is changed.
 
 pub(crate) mod draft;
 pub mod error;
 mod indexed;
 pub(crate) mod log;
+pub(crate) mod old_log;
 pub(crate) mod replay;
 mod report;
 mod source;
@@ -25,7 +26,7 @@ use std::time::Duration;
 
 use ferrite_bolt::{DiskFile, salvage};
 use ferrite_lifecycle::succession::real_urls;
-use ferrite_membership::Cluster;
+use ferrite_membership::{Cluster, ClusterId};
 use ferrite_proto::MemberId;
 use ferrite_wal::Wal;
 use ferrite_wal::names::snap_db_name;
@@ -36,6 +37,7 @@ use crate::restore::{HASH_BYTES, SECTOR_BYTES, random_token};
 use draft::{Draft, end_history};
 use error::SalvageError;
 use log::Log;
+use old_log::LogPosition;
 use report::Report;
 use source::Source;
 use swap::{Staging, Target};
@@ -75,13 +77,19 @@ pub fn run(target: &Target, timeout: Duration) -> Result<Vec<String>, SalvageErr
         &lease_holes,
         &mut report,
     )?;
-    let cluster = applier.cluster().clone();
+    let (cluster, applied) = (applier.cluster().clone(), applier.progress());
     let revision = end_history(&applier, REVISION_BUMP, || draft.commit_if_due())?;
     drop(applier);
     draft.close()?;
     report.note(format!("the new database begins at revision {revision}"));
     match &log {
-        Some(log) => restore(&staging, cluster, log.member_id, token, &mut report)?,
+        Some(log) => {
+            let applied = (applied.term, applied.index);
+            let old_log =
+                LogPosition::of(&target.member_dir(), log, applied, report.last_revision)?;
+            let cluster_id = restore(&staging, cluster, log.member_id, token, &mut report)?;
+            old_log.write(&staging.new_data_dir().join("member"), cluster_id)?;
+        }
         None => {
             if file.size() % SECTOR_BYTES == HASH_BYTES {
                 append_hash(&staging.draft()).map_err(Error::io("write", &staging.draft()))?;
@@ -100,13 +108,14 @@ fn uninstalled_database(target: &Target) -> Option<PathBuf> {
 }
 
 /// Makes a data directory of the draft. The other voters stay members: if they still run, this one must not serve beside them.
+/// Returns the new cluster ID.
 fn restore(
     staging: &Staging<'_>,
     mut cluster: Cluster,
     own: MemberId,
     token: String,
     report: &mut Report,
-) -> Result<(), SalvageError> {
+) -> Result<ClusterId, SalvageError> {
     let member = cluster
         .members
         .get_mut(&own)
@@ -139,7 +148,8 @@ fn restore(
         ),
     });
     let restore = staging.restore(own_name, peer_urls, urls.join(","), token);
-    Ok(restore.run()?)
+    restore.run()?;
+    Ok(restore.cluster()?.id)
 }
 
 /// Ends a file with its hash, as a snapshot does.

@@ -268,6 +268,7 @@ impl Replay<'_> {
     }
 
     fn delete_lost(self) -> Result<Applier, SalvageError> {
+        self.report.last_revision = self.applier.store().current_revision();
         let Report {
             lost,
             doubtful,

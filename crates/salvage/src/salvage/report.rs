@@ -20,6 +20,8 @@ pub struct Report {
     notes: Vec<String>,
     /// The number of keys in the result.
     pub kept: usize,
+    /// The revision after the last entry of the log, before the lost keys are deleted.
+    pub last_revision: i64,
     /// The keys that the result lacks, with the reason.
     pub lost: BTreeMap<Bytes, String>,
     /// The keys whose state in the result may be wrong, with the reason.

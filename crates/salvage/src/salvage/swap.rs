@@ -119,6 +119,11 @@ impl Target {
         })
     }
 
+    /// The directory `member` of a data directory.
+    pub(super) fn member_dir(&self) -> PathBuf {
+        self.dir.join("member")
+    }
+
     fn sibling(&self, name: &str) -> PathBuf {
         let mut prefixed = self.prefix.clone();
         prefixed.push(name);

@@ -27,6 +27,18 @@ async fn only_empty_members_join_a_recovered_cluster() {
     let cluster = three_voters(machines(3)).await;
     order(&cluster, 0, "cluster resize 2").await;
     put_until_accepted(&cluster.client(0), "key").await;
+    // A member answers a write once a quorum has stored it, which need not include that member.
+    let wal = cluster.member(0).data_dir().join("member/wal");
+    eventually(
+        "the survivor has stored the key",
+        WAIT_TIMEOUT,
+        async || {
+            let log = ferrite_wal::Wal::read(&wal, &Default::default()).ok()?;
+            let has_key = |data: &[u8]| data.windows(3).any(|it| it == b"key");
+            log.entries.iter().any(|it| has_key(&it.data)).then_some(())
+        },
+    )
+    .await;
     cluster.members().iter().for_each(|it| it.kill9());
     recover(&cluster, 0);
     wipe(&cluster, 1);

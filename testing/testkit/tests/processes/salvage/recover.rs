@@ -133,7 +133,7 @@ async fn refusals_change_nothing_and_the_result_keeps_users_leases_and_its_own_a
         "too large",
     );
     overwrite(&database(dir), b"precious");
-    refusal(&recover(dir, &[&flag]), "salvage it first");
+    refusal(&recover(dir, &[&flag]), "Compare these numbers");
     std::fs::write(database(dir), sound).expect("a database");
     assert!(success(recover(dir, &[&flag, "--dry-run"])).contains("log-fault"));
     assert_eq!(DirSnapshot::of(dir), before);
@@ -158,6 +158,107 @@ async fn refusals_change_nothing_and_the_result_keeps_users_leases_and_its_own_a
         "the log in",
     );
     assert_eq!(json(dir, &flags)["revision"], 202);
+}
+
+#[tokio::test]
+async fn a_salvaged_member_keeps_its_rank_until_it_has_had_a_leader() {
+    let _shared = beside_others().await;
+    let cluster = quick().members(3).start().await;
+    let (newest, outdated) = (cluster.member(0), cluster.member(1));
+    let (dir, client) = (newest.data_dir(), cluster.client(0));
+    cluster.move_leader(0).await;
+    for n in 0..40 {
+        if n == 20 {
+            outdated.terminate().await;
+        }
+        put(&client, &key(n), &value(n)).await;
+    }
+    cluster.member(2).kill9();
+    newest.terminate().await;
+    let rank = |found: &Value| {
+        ["clusterId", "history", "lastTerm", "lastIndex", "revision"].map(|it| found[it].clone())
+    };
+    let before = facts(dir);
+    let end = format!(
+        "ends at term {}, index {}",
+        before["lastTerm"], before["lastIndex"]
+    );
+
+    // The second round damages the result of the first one, which only its checksums can show.
+    for n in [3, 30] {
+        overwrite(&database(dir), value(n).as_bytes());
+        refusal(&recover(dir, &["--dry-run"]), &end);
+        success(salvage(dir));
+        let compared = json(outdated.data_dir(), &["--dry-run", "--data-dir", text(dir)]);
+        let found = &compared["survivors"][1];
+        assert_eq!(compared["best"], text(dir));
+        assert_eq!(rank(found), rank(&before));
+        assert!(found["warnings"].to_string().contains("was salvaged"));
+    }
+
+    // The record of the salvage may be missing, as after a salvage by Ferrite 0.3.0.
+    let (record, moved) = (dir.join("member/salvaged"), dir.join("moved"));
+    std::fs::rename(&record, &moved).expect("a record");
+    assert!(success(recover(dir, &["--dry-run"])).contains("cannot be compared"));
+    std::fs::rename(&moved, &record).expect("a record");
+
+    let outcome = json(dir, &[]);
+    assert_eq!(rank(&outcome["survivor"]), rank(&before));
+    // By this entry, old members with `--join` notice that their cluster was replaced.
+    let orders = ferrite_datadir::orders_file::peek(&dir.join("member")).expect("a record");
+    let replaced = Vec::from_iter(
+        orders
+            .orders
+            .recovered_from
+            .iter()
+            .map(|it| format!("{it:x}")),
+    );
+    assert_eq!(Value::from(replaced)[0], before["clusterId"]);
+    start(newest, &[]).await;
+    assert_eq!(get(&client, &key(39)).await, Some(value(39)));
+}
+
+#[tokio::test]
+async fn a_salvaged_member_that_has_served_is_ranked_by_its_new_log() {
+    let _shared = beside_others().await;
+    let cluster = quick().start().await;
+    let (member, client) = (cluster.member(0), cluster.client(0));
+    put(&client, "key", "precious").await;
+    member.terminate().await;
+    let (dir, before) = (member.data_dir(), facts(member.data_dir()));
+    overwrite(&database(dir), b"precious");
+    success(salvage(dir));
+    start(member, &[]).await;
+    let revision = put(&client, "key", "new").await;
+    member.terminate().await;
+    let found = facts(dir);
+    assert_ne!(found["clusterId"], before["clusterId"]);
+    assert_eq!(found["revision"], revision);
+    assert_eq!(found["warnings"], Value::Array(Vec::new()));
+}
+
+#[tokio::test]
+async fn damage_after_an_offline_command_is_noticed_before_the_member_serves() {
+    let _shared = beside_others().await;
+    let cluster = filled(Cluster::builder()).await;
+    let (member, snapshot) = (cluster.member(0), drop_copies(&cluster).await);
+    let dir = member.data_dir();
+    let by_restore = || restore(member, &snapshot);
+    let by_recovery = || drop(success(recover(dir, &[])));
+    let by_defragmentation = || {
+        by_restore();
+        success(etcdutl(&["defrag", "--data-dir", text(dir)]));
+    };
+    let commands: [&dyn Fn(); 3] = [&by_recovery, &by_restore, &by_defragmentation];
+    for command in commands {
+        command();
+        assert!(!success(etcdutl(&["verify", text(dir)])).contains("no checksums"));
+        overwrite(&database(dir), value(7).as_bytes());
+        assert_ne!(etcdutl(&["verify", text(dir)]).code(), Some(0));
+        member.start();
+        assert!(!member.exit(WAIT_TIMEOUT).await.success());
+        assert!(member.log_contains("damaged"), "{}", member.log());
+    }
 }
 
 #[tokio::test]
