@@ -209,6 +209,12 @@ impl Start<'_> {
             self.supervisor.tell(|it| it.needs_others(None));
             return Ok(Attempt::Waits(wait));
         }
+        if let Some(own) = identity {
+            let answers = self.members.ask(&config.peer_urls);
+            if let Some(wait) = self.supervisor.tell(|it| it.called_itself(own, &answers)) {
+                return Ok(Attempt::Waits(wait));
+            }
+        }
         directories::create(self.disk, &config)?;
         self.disk.pin_directories(&config.directory());
         let attempt = match config.is_witness {

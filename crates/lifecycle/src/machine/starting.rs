@@ -11,13 +11,16 @@ use super::state::{Machine, Phase};
 use crate::answer::{Answer, Answers, Plan, Request, Starting};
 use crate::directory::Identity;
 use crate::flags::Flags;
+use crate::join::clones::real_member_at;
 use crate::join::process::processes;
 use crate::join::replacement::rivals;
 use crate::join::search::{Found, Scope, Search};
 use crate::join::sight::is_removed;
 use crate::join::{bootstrap, newcomer};
+use crate::reason::Reason;
 use crate::record::{Listing, Record};
 use crate::start::{self, Directory, LISTEN_TIME, Step};
+use crate::wait::Wait;
 
 /// An order to bootstrap ends this long after its last request, so that it cannot act when its operator has gone.
 const ORDER_LIFETIME: Duration = Duration::from_secs(3);
@@ -102,6 +105,14 @@ impl Machine {
             Some(it) if self.joins() && !it.is_empty && it.request.is_some() => {}
             _ => self.needs_others(identity),
         }
+    }
+
+    /// A member with `--join` and a log has got these answers at its own peer URLs. Returns the wait of a clone.
+    pub fn called_itself(&mut self, own: Identity, answers: &Answers) -> Option<Wait> {
+        self.require(Phase::Starting);
+        let found = &mut self.start.real_member_at;
+        *found = real_member_at(own, self.settings.run, answers, found.take());
+        found.clone().map(|url| Reason::Clone(url).wait())
     }
 
     /// An attempt has found a log with which it cannot run by itself.

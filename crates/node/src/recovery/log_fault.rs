@@ -44,15 +44,16 @@ pub fn explain(fault: &RaftError, member_id: MemberId, data_dir: &Path) -> Strin
         RaftError::CommitOutOfRange { commit, last_index } => format!(
             "the log of this member ends at index {last_index}, and it has acknowledged entries up to {commit}: \
              its data directory {dir} went back to an older copy or lost a part, and it must not vote again. \
-             Replace the member: etcdctl member remove {member_id:x}, delete the data directory, \
+             If this machine was cloned, or is a clone, follow docs/recover/copies.md instead of the next step. \
+             Replace the member: etcdctl member remove {member_id:x}, move the data directory aside, \
              etcdctl member add, start it with --initial-cluster-state=existing. {after_restore}"
         ),
         RaftError::CommittedConflict { index, .. } => format!(
             "entry {index} is committed in the log of this member, and the cluster has another entry in its \
              place: {ONLY_COPY}, which may be in {dir} only. Keep a copy of it; \
              then either rebuild the cluster from it (etcdutl recover), or accept the loss and replace this \
-             member: etcdctl member remove {member_id:x}, delete the data directory, etcdctl member add. \
-             With the Helm chart, follow docs/recover/kubernetes-copies.md instead. \
+             member: etcdctl member remove {member_id:x}, move the data directory aside, etcdctl member add. \
+             If a machine was cloned, follow docs/recover/copies.md instead, and with the Helm chart docs/recover/kubernetes-copies.md. \
              {after_restore}"
         ),
         other => other.to_string(),
@@ -64,7 +65,7 @@ pub fn explain_used_id(member_id: MemberId, data_dir: &Path) -> String {
     format!(
         "member {member_id:x} has been started before, and has bootstrapped again in the empty data directory {}: without the \
          entries that it acknowledged it must not vote. Put back the data directory that it stopped with, or replace the member: \
-         etcdctl member remove {member_id:x}, delete the data directory, etcdctl member add",
+         etcdctl member remove {member_id:x}, move the data directory aside, etcdctl member add",
         data_dir.display()
     )
 }
@@ -74,7 +75,7 @@ pub fn explain_second_cluster(member_id: MemberId, data_dir: &Path) -> String {
     format!(
         "this member has bootstrapped an empty store in {}, and the cluster that it belongs to still runs. If it has served \
          clients, the {ONLY_COPY}: keep a copy. Then put back the earlier data directory, or replace the member: \
-         etcdctl member remove {member_id:x}, delete the data directory, etcdctl member add. To keep the new store instead, stop the \
+         etcdctl member remove {member_id:x}, move the data directory aside, etcdctl member add. To keep the new store instead, stop the \
          other members and start once with --force-new-cluster",
         data_dir.display()
     )

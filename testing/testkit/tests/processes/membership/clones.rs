@@ -1,0 +1,87 @@
+//! A clone with `--join` that still advertises the peer URL of the real member does not disturb the cluster.
+
+use ferrite_testkit::ServerKind::Ferrite;
+use ferrite_testkit::{Cluster, Member, Ports, put_until_accepted};
+
+use super::by_join::{machines, new_url, start, steady_machines, three_voters, vote};
+use super::by_join_beside_copies::copy;
+use crate::beside_others;
+
+const STREAM_LOST: &str = "lost TCP streaming connection";
+const CLONE_WAITS: &str = "Do not remove its ID from the cluster";
+
+/// Starts a copy of `real` that has all its flags, except the addresses on which it listens.
+fn start_clone(machine: &Member, real: &Member, more: &[&str]) {
+    let own = [
+        format!("--data-dir={}", machine.data_dir().display()),
+        format!("--listen-peer-urls={}", new_url()),
+        format!(
+            "--listen-client-urls=http://127.0.0.1:{}",
+            Ports::take_until_exit()
+        ),
+    ];
+    let flags = real.command(Ferrite).into_iter().skip(1).chain(own);
+    let flags: Vec<String> = flags.chain(more.iter().map(|it| (*it).into())).collect();
+    machine.start_once_with(&flags);
+}
+
+async fn write(cluster: &Cluster, indexes: &[usize]) {
+    for at in indexes.iter().cycle().take(30) {
+        put_until_accepted(&cluster.client(*at), "key").await;
+    }
+}
+
+/// Stops the first member, copies its disk to a further machine, and starts that member again. Returns the flag `--join`.
+async fn copy_first_member(cluster: &Cluster, machine: &Member) -> String {
+    let real = cluster.member(0);
+    real.kill9();
+    copy(real.data_dir(), machine.data_dir());
+    real.start();
+    // The log of the clone lacks these writes.
+    write(cluster, &[0, 1, 2]).await;
+    let urls: Vec<&str> = cluster.members().iter().map(Member::peer_url).collect();
+    format!("--join={}", urls.join(","))
+}
+
+#[tokio::test]
+async fn a_clone_of_the_leader_waits_also_while_the_leader_restarts() {
+    let _shared = beside_others().await;
+    let (cluster, others) = (three_voters(steady_machines(3)).await, machines(1).build());
+    let (real, clone) = (cluster.member(0), others.member(0));
+    let ids = vote(&cluster, &[0, 1, 2]).await;
+    let join = copy_first_member(&cluster, clone).await;
+    cluster.move_leader(0).await;
+    let leadership = cluster.leader_and_term().await;
+    let lost_streams = real.log().matches(STREAM_LOST).count();
+
+    start_clone(clone, real, &[&join]);
+    clone.await_log(CLONE_WAITS).await;
+    write(&cluster, &[0, 1, 2]).await;
+    assert_eq!(real.log().matches(STREAM_LOST).count(), lost_streams);
+    assert_eq!(cluster.leader_and_term().await, leadership);
+
+    // If the clone acknowledged these writes, the real member would return without them, and lose its ID.
+    real.kill9();
+    write(&cluster, &[1, 2]).await;
+    real.start();
+    write(&cluster, &[0, 1, 2]).await;
+    assert_eq!(vote(&cluster, &[0, 1, 2]).await, ids);
+    let log = clone.log();
+    for text in ["established TCP", "member remove", "etcdutl recover"] {
+        assert!(!log.contains(text), "{log}");
+    }
+}
+
+#[tokio::test]
+async fn a_member_whose_own_url_never_answers_starts() {
+    let _shared = beside_others().await;
+    let cluster = machines(1).build();
+    start(&cluster, &[0], &["--auto-init", "--cluster-size=1"]);
+    let member = cluster.member(0);
+    write(&cluster, &[0]).await;
+    member.kill9();
+    let address = member.peer_url().trim_start_matches("http://");
+    let _silent = std::net::TcpListener::bind(address).expect("the port of the member");
+    member.start_once_with(&[format!("--listen-peer-urls={}", new_url())]);
+    write(&cluster, &[0]).await;
+}
