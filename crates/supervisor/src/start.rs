@@ -1,6 +1,7 @@
 //! The start of a member: attempts, each of which reads the data directory anew, until one gives a member that can run.
 
 mod bootstrap;
+mod clones;
 mod promise;
 
 use std::sync::Arc;
@@ -209,12 +210,6 @@ impl Start<'_> {
             self.supervisor.tell(|it| it.needs_others(None));
             return Ok(Attempt::Waits(wait));
         }
-        if let Some(own) = identity {
-            let answers = self.members.ask(&config.peer_urls);
-            if let Some(wait) = self.supervisor.tell(|it| it.called_itself(own, &answers)) {
-                return Ok(Attempt::Waits(wait));
-            }
-        }
         directories::create(self.disk, &config)?;
         self.disk.pin_directories(&config.directory());
         let attempt = match config.is_witness {
@@ -222,6 +217,11 @@ impl Start<'_> {
             false => recover::recover_on(self.disk, &config, None)
                 .map(|it| Attempt::Started(Box::new(it))),
         };
+        match &attempt {
+            Ok(Attempt::Started(it)) => self.refuse_clone(&it.history, &it.newest_membership())?,
+            Ok(Attempt::Witness(it)) => self.refuse_clone(&it.history, &it.record.cluster)?,
+            _ => {}
+        }
         attempt.or_else(|error| self.heal(error, force, is_first))
     }
 

@@ -109,7 +109,11 @@ impl World {
             self.push_raft(at, proposal);
         }
         let member = &mut self.members[member_index];
-        let Some(stated) = member.supervisor.starting().filter(|_| member.run > 0) else {
+        // A member that restarts with its log has a statement only to answer its own call.
+        let has_restarted = matches!(&attempt, Ok(Attempt::Started(it)) if it.restarted);
+        let Some(stated) =
+            (member.supervisor.starting()).filter(|_| member.run > 0 && !has_restarted)
+        else {
             return attempt;
         };
         let has_lost_log = member.flipped_in_log || member.faulted || member.is_rejoining;
