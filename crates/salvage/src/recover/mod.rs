@@ -93,7 +93,7 @@ fn recover(
     // The result of an earlier run stays as it is until it has had a leader.
     let has_made =
         |kept: &Path, id| Outcome::load(kept).is_ok_and(|it| it.cluster_id == format!("{id:x}"));
-    if let Some(id) = survivor.unled_cluster_id
+    if let Some(id) = survivor.bootstrap_cluster_id
         && let Some(kept) = target.kept_dirs()?.into_iter().find(|it| has_made(it, id))
     {
         target.conclude(&kept)?;

@@ -37,7 +37,7 @@ const UNLISTED: &str =
     "this member was removed or has not caught up, so its cluster may have gone on without it";
 const LOG_FAULT: &str = "member/log-fault says that this log lacks acknowledged entries, or differs from that of the others";
 const SALVAGED: &str = "this member was salvaged, and lacks the keys that the salvage has reported as lost. The cluster ID and the numbers are those from before the salvage, but the member IDs are new";
-const UNLED: &str = "this log has no entry of a leader, as after a restore, so its term and index cannot be compared with those of an earlier cluster";
+const NO_ENTRY_OF_LEADER: &str = "this log has no entry of a leader, as after a restore, so its term and index cannot be compared with those of an earlier cluster";
 const CORRUPT: &str =
     "the alarm CORRUPT concerns this member, and stays raised until etcdctl alarm disarm";
 
@@ -159,7 +159,7 @@ pub struct Survivor {
     /// The cluster that the facts describe, and that a recovery replaces.
     pub cluster_id: ClusterId,
     /// The cluster of the current log, if that has no entry of a leader.
-    pub unled_cluster_id: Option<ClusterId>,
+    pub bootstrap_cluster_id: Option<ClusterId>,
     /// The state after the last entry. Its changes are never committed to the old database.
     pub state: Applier,
     /// Whether the alarm CORRUPT names this member, or the whole cluster.
@@ -203,7 +203,7 @@ impl Survivor {
         });
         let warnings = [
             salvaged.map(|_| SALVAGED),
-            (ranked.last_term == BOOTSTRAP_TERM).then_some(UNLED),
+            (ranked.last_term == BOOTSTRAP_TERM).then_some(NO_ENTRY_OF_LEADER),
             (member.role == Role::Unlisted).then_some(UNLISTED),
             is_marked.then_some(LOG_FAULT),
             has_corrupt_alarm.then_some(CORRUPT),
@@ -223,7 +223,7 @@ impl Survivor {
         };
         Ok(Survivor {
             cluster_id: ranked.cluster_id,
-            unled_cluster_id: (last_term == BOOTSTRAP_TERM).then_some(log.cluster_id),
+            bootstrap_cluster_id: (last_term == BOOTSTRAP_TERM).then_some(log.cluster_id),
             facts,
             state,
             has_corrupt_alarm,
