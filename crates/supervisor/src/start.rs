@@ -210,6 +210,9 @@ impl Start<'_> {
             self.supervisor.tell(|it| it.needs_others(None));
             return Ok(Attempt::Waits(wait));
         }
+        if let Some(own) = identity {
+            self.refuse_clone(own)?;
+        }
         directories::create(self.disk, &config)?;
         self.disk.pin_directories(&config.directory());
         let attempt = match config.is_witness {
@@ -217,11 +220,6 @@ impl Start<'_> {
             false => recover::recover_on(self.disk, &config, None)
                 .map(|it| Attempt::Started(Box::new(it))),
         };
-        match &attempt {
-            Ok(Attempt::Started(it)) => self.refuse_clone(&it.history, &it.newest_membership())?,
-            Ok(Attempt::Witness(it)) => self.refuse_clone(&it.history, &it.record.cluster)?,
-            _ => {}
-        }
         attempt.or_else(|error| self.heal(error, force, is_first))
     }
 

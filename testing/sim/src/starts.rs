@@ -109,11 +109,7 @@ impl World {
             self.push_raft(at, proposal);
         }
         let member = &mut self.members[member_index];
-        // A member that restarts with its log has a statement only to answer its own call.
-        let has_restarted = matches!(&attempt, Ok(Attempt::Started(it)) if it.restarted);
-        let Some(stated) =
-            (member.supervisor.starting()).filter(|_| member.run > 0 && !has_restarted)
-        else {
+        let Some(stated) = member.supervisor.starting().filter(|_| member.run > 0) else {
             return attempt;
         };
         let has_lost_log = member.flipped_in_log || member.faulted || member.is_rejoining;

@@ -9,9 +9,9 @@ use ferrite_proto::{LogIndex, Term};
 
 use super::state::{Machine, Phase};
 use crate::answer::{Answer, Answers, Plan, Request, Starting};
-use crate::clones;
 use crate::directory::Identity;
 use crate::flags::Flags;
+use crate::join::clones::real_member_at;
 use crate::join::process::processes;
 use crate::join::replacement::rivals;
 use crate::join::search::{Found, Scope, Search};
@@ -79,7 +79,7 @@ pub enum InitRefusal {
 }
 
 impl Machine {
-    /// What a starting member says about itself. An ordinary restart with static flags says nothing until it has recovered its log.
+    /// What a starting member says about itself. An ordinary restart with static flags says nothing.
     pub fn starting(&self) -> Option<&Starting> {
         self.start.statement.as_ref()
     }
@@ -105,26 +105,15 @@ impl Machine {
         }
     }
 
-    /// An attempt has recovered a log with this membership. Returns the URLs at which the member calls itself, to find out whether it is a clone.
-    pub fn recovered(&mut self, own: Identity, cluster: &Cluster) -> Vec<String> {
-        let urls = match self.joins() {
-            true => self.settings.peer_urls.clone(),
-            false => clones::listed_urls(own, cluster),
-        };
-        if !urls.is_empty() {
-            self.needs_others(Some(own));
-        }
-        urls
-    }
-
-    /// Judges the answers at those URLs. Returns the URL of the real member if this one is a clone. `before` is the result of the last start.
+    /// Judges the answers that a member with `--join` and a log has got at its own peer URLs. Returns the URL of the real member if this
+    /// one is a clone. `before` is the result of the last start.
     pub fn real_member_at(
         &self,
         own: Identity,
         answers: &Answers,
-        before: Option<&str>,
+        before: Option<String>,
     ) -> Option<String> {
-        clones::real_member_at(own, self.settings.run, answers, before)
+        real_member_at(own, self.settings.run, answers, before)
     }
 
     /// An attempt has found a log with which it cannot run by itself.
@@ -132,7 +121,6 @@ impl Machine {
         self.require(Phase::Starting);
         self.start.statement = Some(Starting {
             joiner: self.joiner(identity),
-            run: self.settings.run,
             ..Starting::default()
         });
     }
@@ -154,7 +142,6 @@ impl Machine {
             is_empty,
             request: request.filter(|_| self.joins()),
             joiner: self.joiner(None),
-            run: self.settings.run,
             is_older: false,
         });
     }

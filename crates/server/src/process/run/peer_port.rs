@@ -56,7 +56,7 @@ pub fn bind_all(
 }
 
 /// Answers other members once the start needs them: members that start together would otherwise all wait for a response. During an
-/// ordinary restart, requests wait in the accept queue until the member calls itself.
+/// ordinary restart, requests wait in the accept queue.
 pub async fn answer_while_starting(ports: &[PeerEndpoint], supervisor: &Supervisor) -> Infallible {
     supervisor.until_stated().await;
     let mut listening = JoinSet::new();

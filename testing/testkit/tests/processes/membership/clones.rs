@@ -1,4 +1,8 @@
-//! A clone of a running member does not disturb the cluster.
+//! A clone with `--join` that still advertises the peer URL of the real member does not disturb the cluster.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::time::Instant;
 
 use ferrite_testkit::ServerKind::Ferrite;
 use ferrite_testkit::{Cluster, Member, Ports, WAIT_TIMEOUT, put_until_accepted};
@@ -12,10 +16,9 @@ const IS_CLONE: &str = "this data directory is a clone";
 
 /// Starts a copy of `real` that has all its flags, except the addresses on which it listens.
 fn start_clone(machine: &Member, real: &Member, more: &[String]) {
-    let scheme = real.peer_url().split(':').next().expect("a scheme");
     let own = [
         format!("--data-dir={}", machine.data_dir().display()),
-        format!("--listen-peer-urls={}", new_url().replace("http", scheme)),
+        format!("--listen-peer-urls={}", new_url()),
         format!(
             "--listen-client-urls=http://127.0.0.1:{}",
             Ports::take_until_exit()
@@ -52,98 +55,82 @@ async fn copy_first_member(cluster: &Cluster, machine: &Member) {
     write(cluster, &[0, 1, 2]).await;
 }
 
-/// Starts a clone of the leader with `flags`, first beside the leader, and then while the leader is down.
-async fn assert_clone_stays_out(cluster: &Cluster, flags: &[String]) {
-    let others = machines(1).build();
+fn join_flag(cluster: &Cluster) -> String {
+    let urls: Vec<&str> = cluster.members().iter().map(Member::peer_url).collect();
+    format!("--join={}", urls.join(","))
+}
+
+#[tokio::test]
+async fn a_clone_of_the_leader_stays_out_also_after_the_leader_has_stopped() {
+    let _shared = beside_others().await;
+    let (cluster, others) = (three_voters(steady_machines(3)).await, machines(1).build());
     let (real, clone) = (cluster.member(0), others.member(0));
-    let ids = vote(cluster, &[0, 1, 2]).await;
-    copy_first_member(cluster, clone).await;
+    let ids = vote(&cluster, &[0, 1, 2]).await;
+    copy_first_member(&cluster, clone).await;
     cluster.move_leader(0).await;
     let leadership = cluster.leader_and_term().await;
     let lost_streams = real.log().matches(STREAM_LOST).count();
 
-    start_clone(clone, real, flags);
+    start_clone(clone, real, &[join_flag(&cluster)]);
     assert_refused(clone).await;
-    write(cluster, &[0, 1, 2]).await;
+    write(&cluster, &[0, 1, 2]).await;
     assert_eq!(real.log().matches(STREAM_LOST).count(), lost_streams);
     assert_eq!(cluster.leader_and_term().await, leadership);
 
     // If the clone acknowledged these writes, the real member would return without them, and lose its ID.
     real.kill9();
-    start_clone(clone, real, flags);
-    assert_refused(clone).await;
-    write(cluster, &[1, 2]).await;
+    let url = new_url();
+    let own_address = ["listen", "initial-advertise"].map(|it| format!("--{it}-peer-urls={url}"));
+    for more in [&[][..], &own_address, &["--force-new-cluster".into()]] {
+        start_clone(clone, real, &[&[join_flag(&cluster)], more].concat());
+        assert_refused(clone).await;
+    }
+    write(&cluster, &[1, 2]).await;
     real.start();
-    write(cluster, &[0, 1, 2]).await;
-    assert_eq!(vote(cluster, &[0, 1, 2]).await, ids);
+    write(&cluster, &[0, 1, 2]).await;
+    assert_eq!(vote(&cluster, &[0, 1, 2]).await, ids);
 }
 
 #[tokio::test]
-async fn a_clone_with_join_stays_out_also_after_the_real_member_has_stopped() {
+async fn a_second_process_on_the_real_directory_does_not_keep_the_member_out() {
     let _shared = beside_others().await;
     let cluster = three_voters(steady_machines(3)).await;
-    let urls: Vec<&str> = cluster.members().iter().map(Member::peer_url).collect();
-    assert_clone_stays_out(&cluster, &[format!("--join={}", urls.join(","))]).await;
+    let (real, others) = (cluster.member(0), machines(1).build());
+    let directory = format!("--data-dir={}", real.data_dir().display());
+    start_clone(others.member(0), real, &[join_flag(&cluster), directory]);
+    assert_refused(others.member(0)).await;
+    let marker = real.data_dir().join("member/clone");
+    assert!(marker.exists());
+
+    real.kill9();
+    real.start();
+    write(&cluster, &[0]).await;
+    assert!(!marker.exists());
 }
 
+/// A member that has lost its disk asks for this list, and bootstraps again under its old ID if it gets none.
 #[tokio::test]
-async fn a_clone_with_static_flags_stays_out_whichever_url_it_advertises() {
-    let _shared = beside_others().await;
-    let machines = steady_machines(3).encrypted_peers();
-    let cluster = machines.extra_args(&["--peer-auto-tls"]).start().await;
-    assert_clone_stays_out(&cluster, &[]).await;
-    let url = new_url().replace("http", "https");
-    let flags = [
-        format!("--initial-advertise-peer-urls={url}"),
-        format!("--initial-cluster=m0={url}"),
-    ];
-    assert_clone_stays_out(&cluster, &flags).await;
-}
-
-#[tokio::test]
-async fn a_refused_clone_can_be_forced_into_a_cluster_of_its_own() {
-    let _shared = beside_others().await;
-    let (cluster, others) = (steady_machines(3).start().await, machines(1).build());
-    let (real, clone) = (cluster.member(0), others.member(0));
-    copy_first_member(&cluster, clone).await;
-    start_clone(clone, real, &[]);
-    assert_refused(clone).await;
-
-    start_clone(clone, real, &["--force-new-cluster".into()]);
-    clone.await_log("ready to serve client requests").await;
-    assert!(!clone.data_dir().join("member/clone").exists());
-    write(&cluster, &[0, 1, 2]).await;
-}
-
-#[tokio::test]
-async fn a_member_that_was_taken_for_a_clone_starts_when_its_url_leads_to_it() {
+async fn a_member_with_static_flags_answers_a_request_that_arrives_during_its_restart() {
     let _shared = beside_others().await;
     let cluster = steady_machines(3).start().await;
     let member = cluster.member(0);
     write(&cluster, &[0]).await;
     member.kill9();
-    let marker = member.data_dir().join("member/clone");
-    std::fs::write(&marker, member.peer_url()).expect("the marker is written");
-    member.start_once_with(&[format!("--listen-peer-urls={}", new_url())]);
-    assert_refused(member).await;
-
     member.start();
-    write(&cluster, &[0]).await;
-    assert!(!marker.exists());
-}
-
-#[tokio::test]
-async fn a_copy_of_a_sole_member_with_static_flags_starts_beside_it() {
-    let _shared = beside_others().await;
-    let (cluster, others) = (machines(1).start().await, machines(1).build());
-    let (real, clone) = (cluster.member(0), others.member(0));
-    write(&cluster, &[0]).await;
-    real.terminate().await;
-    copy(real.data_dir(), clone.data_dir());
-    real.start();
-    write(&cluster, &[0]).await;
-    start_clone(clone, real, &[]);
-    clone.await_log("ready to serve client requests").await;
+    let address = member.peer_url().trim_start_matches("http://");
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let mut socket = loop {
+        match TcpStream::connect(address) {
+            Ok(socket) => break socket,
+            Err(error) => assert!(Instant::now() < deadline, "{error}"),
+        }
+    };
+    let request = b"GET /members HTTP/1.1\r\nHost: member\r\nConnection: close\r\n\r\n";
+    socket.write_all(request).expect("the request is sent");
+    (socket.set_read_timeout(Some(WAIT_TIMEOUT))).expect("a time limit");
+    let mut response = String::new();
+    socket.read_to_string(&mut response).expect("a response");
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 }
 
 #[tokio::test]
@@ -155,7 +142,7 @@ async fn a_member_whose_own_url_never_answers_starts() {
     write(&cluster, &[0]).await;
     member.kill9();
     let address = member.peer_url().trim_start_matches("http://");
-    let _silent = std::net::TcpListener::bind(address).expect("the port of the member");
+    let _silent = TcpListener::bind(address).expect("the port of the member");
     member.start_once_with(&[format!("--listen-peer-urls={}", new_url())]);
     write(&cluster, &[0]).await;
 }
