@@ -4,8 +4,6 @@ use std::path::{Path, PathBuf};
 
 /// The end of the name of a file that a repair or a rejoin has replaced, and keeps for a while.
 pub const DAMAGED_SUFFIX: &str = ".damaged";
-/// The file in the member's directory which records that the directory is a clone of a running member's.
-pub const CLONE_FILE: &str = "clone";
 /// The file in the member's directory which records that `--force-new-cluster` was executed.
 pub const FORCED_FILE: &str = "forced";
 /// The file in the member's directory with the orders of operators for a cluster with `--join`.

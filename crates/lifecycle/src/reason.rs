@@ -20,6 +20,11 @@ pub enum Reason {
         "this member reaches {0} of {1} voters, and has no leader. A voter whose move is not committed counts only together with all"
     )]
     FewVoters(usize, usize),
+    /// This process is a clone of the member at its own peer URL.
+    #[error(
+        "another process with the ID of this member has run at its peer URL {0}, so this process runs on a copied data directory"
+    )]
+    Clone(String),
     /// The restore of the cluster is not complete.
     #[error("this member was restored, and reaches no quorum of restored members")]
     FewRestored,
@@ -95,6 +100,10 @@ impl Reason {
             Reason::FewVoters(..) => (
                 State::Quorum,
                 "Start the other members with their data. If that is lost for good, use etcdutl recover; see docs/recover/disaster-recovery.md",
+            ),
+            Reason::Clone(_) => (
+                State::Move,
+                "Stop this process. Do not remove its ID from the cluster, because that is the ID of the real member. If this is the real member, stop the other process, and restart this one; see docs/recover/copies.md",
             ),
             Reason::FewRestored => (
                 State::History,

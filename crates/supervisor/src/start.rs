@@ -1,7 +1,6 @@
 //! The start of a member: attempts, each of which reads the data directory anew, until one gives a member that can run.
 
 mod bootstrap;
-mod clones;
 mod promise;
 
 use std::sync::Arc;
@@ -211,7 +210,10 @@ impl Start<'_> {
             return Ok(Attempt::Waits(wait));
         }
         if let Some(own) = identity {
-            self.refuse_clone(own)?;
+            let answers = self.members.ask(&config.peer_urls);
+            if let Some(wait) = self.supervisor.tell(|it| it.called_itself(own, &answers)) {
+                return Ok(Attempt::Waits(wait));
+            }
         }
         directories::create(self.disk, &config)?;
         self.disk.pin_directories(&config.directory());

@@ -1,16 +1,19 @@
 //! Keeps a clone from starting while it advertises the peer URLs of the member that it was copied from.
 //!
 //! The clone and the real member state the same IDs and URLs, so the other members cannot tell them apart. A member with a log therefore
-//! calls its own URLs before it starts. A member that gets no answer starts, so this check misses a clone that has never met the real member.
+//! calls its own URLs before it starts. A member that gets no answer starts, so this check misses a clone while the real member is down.
 //!
 //! A member with static flags makes no call. To answer it, that member would have to refuse the requests that wait in its accept queue.
 //! A member that has lost its disk takes such a refusal for silence, and bootstraps again under its old ID.
+//!
+//! The result is not stored. A second process on the real member's own directory finds the same answer, and its record would keep
+//! the real member out.
 
 use crate::answer::{Answer, Answers};
 use crate::directory::Identity;
 
 /// Returns the URL at which another process takes part in raft with the IDs of `own`. `run` is the number of this process, `answers` are those at
-/// its own peer URLs, and `before` is the result of its last start.
+/// its own peer URLs, and `before` is the result of its last attempt.
 ///
 /// That result holds until this process itself answers. The real member may only be restarting, and the log of its clone lacks what it
 /// has acknowledged.
@@ -20,7 +23,7 @@ pub(crate) fn real_member_at(
     answers: &Answers,
     before: Option<String>,
 ) -> Option<String> {
-    // A process that is only starting may be a clone, to which one of the real member's URLs leads.
+    // A process that is only starting may be a waiting clone, to which one of the real member's URLs leads.
     let runs_as_own = |answer: &Answer| {
         (answer.running())
             .is_some_and(|it| it.role().is_some() && it.is_member(own.cluster_id, own.member_id))
@@ -80,25 +83,25 @@ mod tests {
         }))
     }
 
-    fn is_clone(answer: Answer, was_clone: bool) -> bool {
+    fn waits(answer: Answer, has_waited: bool) -> bool {
         let url = "http://a:2380".to_owned();
-        let before = was_clone.then(|| url.clone());
+        let before = has_waited.then(|| url.clone());
         real_member_at(OWN, OWN_RUN, &[(url, answer)].into(), before).is_some()
     }
 
     #[test]
-    fn only_a_running_process_with_the_same_ids_reveals_a_clone() {
-        assert!(is_clone(running(1, 1), false));
+    fn only_a_running_process_with_the_same_ids_begins_the_wait() {
+        assert!(waits(running(1, 1), false));
         let silence = Answer::Silent(String::new());
         for answer in [running(1, 2), running(2, 1), starting(11), silence] {
-            assert!(!is_clone(answer, false));
+            assert!(!waits(answer, false));
         }
     }
 
     #[test]
-    fn a_clone_stays_one_until_it_answers_itself() {
-        assert!(is_clone(Answer::Silent(String::new()), true));
-        assert!(is_clone(starting(11), true));
-        assert!(!is_clone(starting(OWN_RUN), true));
+    fn only_the_own_answer_ends_the_wait() {
+        assert!(waits(Answer::Silent(String::new()), true));
+        assert!(waits(starting(11), true));
+        assert!(!waits(starting(OWN_RUN), true));
     }
 }

@@ -17,8 +17,10 @@ use crate::join::replacement::rivals;
 use crate::join::search::{Found, Scope, Search};
 use crate::join::sight::is_removed;
 use crate::join::{bootstrap, newcomer};
+use crate::reason::Reason;
 use crate::record::{Listing, Record};
 use crate::start::{self, Directory, LISTEN_TIME, Step};
+use crate::wait::Wait;
 
 /// An order to bootstrap ends this long after its last request, so that it cannot act when its operator has gone.
 const ORDER_LIFETIME: Duration = Duration::from_secs(3);
@@ -105,15 +107,12 @@ impl Machine {
         }
     }
 
-    /// Judges the answers that a member with `--join` and a log has got at its own peer URLs. Returns the URL of the real member if this
-    /// one is a clone. `before` is the result of the last start.
-    pub fn real_member_at(
-        &self,
-        own: Identity,
-        answers: &Answers,
-        before: Option<String>,
-    ) -> Option<String> {
-        real_member_at(own, self.settings.run, answers, before)
+    /// A member with `--join` and a log has got these answers at its own peer URLs. Returns the wait of a clone.
+    pub fn called_itself(&mut self, own: Identity, answers: &Answers) -> Option<Wait> {
+        self.require(Phase::Starting);
+        let found = &mut self.start.real_member_at;
+        *found = real_member_at(own, self.settings.run, answers, found.take());
+        found.clone().map(|url| Reason::Clone(url).wait())
     }
 
     /// An attempt has found a log with which it cannot run by itself.

@@ -169,19 +169,6 @@ pub enum StartError {
     /// The defragmentation at start failed.
     #[error(transparent)]
     Rewrite(#[from] DefragError),
-    /// The data directory is a copy of that of another process. The error has marked the directory.
-    #[error(
-        "this data directory is a clone: another process with the ID of this member has run at its peer URL {url}. \
-         Keep this process stopped. Do not remove its ID from the cluster, because that is the ID of the real member. \
-         If this is the real member, stop the other process, and delete {}; see docs/recover/copies.md",
-        marker.display()
-    )]
-    Cloned {
-        /// The URL at which the other process has answered.
-        url: String,
-        /// The file that records this.
-        marker: PathBuf,
-    },
     /// The members hold different data.
     #[error("{0}")]
     Inconsistent(String),

@@ -12,10 +12,10 @@ use super::by_join_beside_copies::copy;
 use crate::beside_others;
 
 const STREAM_LOST: &str = "lost TCP streaming connection";
-const IS_CLONE: &str = "this data directory is a clone";
+const CLONE_WAITS: &str = "Do not remove its ID from the cluster";
 
 /// Starts a copy of `real` that has all its flags, except the addresses on which it listens.
-fn start_clone(machine: &Member, real: &Member, more: &[String]) {
+fn start_clone(machine: &Member, real: &Member, more: &[&str]) {
     let own = [
         format!("--data-dir={}", machine.data_dir().display()),
         format!("--listen-peer-urls={}", new_url()),
@@ -25,17 +25,8 @@ fn start_clone(machine: &Member, real: &Member, more: &[String]) {
         ),
     ];
     let flags = real.command(Ferrite).into_iter().skip(1).chain(own);
-    let flags: Vec<String> = flags.chain(more.iter().cloned()).collect();
+    let flags: Vec<String> = flags.chain(more.iter().map(|it| (*it).into())).collect();
     machine.start_once_with(&flags);
-}
-
-async fn assert_refused(clone: &Member) {
-    assert_eq!(clone.exit(WAIT_TIMEOUT).await.code(), Some(1));
-    let log = clone.log();
-    assert!(log.contains(IS_CLONE), "{log}");
-    for text in ["established TCP", "member remove", "etcdutl recover"] {
-        assert!(!log.contains(text), "{log}");
-    }
 }
 
 async fn write(cluster: &Cluster, indexes: &[usize]) {
@@ -44,68 +35,59 @@ async fn write(cluster: &Cluster, indexes: &[usize]) {
     }
 }
 
-/// Stops the first member, copies its disk to a further machine, and starts that member again.
-async fn copy_first_member(cluster: &Cluster, machine: &Member) {
+/// Stops the first member, copies its disk to a further machine, and starts that member again. Returns the flag `--join`.
+async fn copy_first_member(cluster: &Cluster, machine: &Member) -> String {
     let real = cluster.member(0);
-    write(cluster, &[0]).await;
     real.kill9();
     copy(real.data_dir(), machine.data_dir());
     real.start();
     // The log of the clone lacks these writes.
     write(cluster, &[0, 1, 2]).await;
-}
-
-fn join_flag(cluster: &Cluster) -> String {
     let urls: Vec<&str> = cluster.members().iter().map(Member::peer_url).collect();
     format!("--join={}", urls.join(","))
 }
 
 #[tokio::test]
-async fn a_clone_of_the_leader_stays_out_also_after_the_leader_has_stopped() {
+async fn a_clone_of_the_leader_waits_also_while_the_leader_restarts() {
     let _shared = beside_others().await;
     let (cluster, others) = (three_voters(steady_machines(3)).await, machines(1).build());
     let (real, clone) = (cluster.member(0), others.member(0));
     let ids = vote(&cluster, &[0, 1, 2]).await;
-    copy_first_member(&cluster, clone).await;
+    let join = copy_first_member(&cluster, clone).await;
     cluster.move_leader(0).await;
     let leadership = cluster.leader_and_term().await;
     let lost_streams = real.log().matches(STREAM_LOST).count();
 
-    start_clone(clone, real, &[join_flag(&cluster)]);
-    assert_refused(clone).await;
+    start_clone(clone, real, &[&join]);
+    clone.await_log(CLONE_WAITS).await;
     write(&cluster, &[0, 1, 2]).await;
     assert_eq!(real.log().matches(STREAM_LOST).count(), lost_streams);
     assert_eq!(cluster.leader_and_term().await, leadership);
 
     // If the clone acknowledged these writes, the real member would return without them, and lose its ID.
     real.kill9();
-    let url = new_url();
-    let own_address = ["listen", "initial-advertise"].map(|it| format!("--{it}-peer-urls={url}"));
-    for more in [&[][..], &own_address, &["--force-new-cluster".into()]] {
-        start_clone(clone, real, &[&[join_flag(&cluster)], more].concat());
-        assert_refused(clone).await;
-    }
     write(&cluster, &[1, 2]).await;
     real.start();
     write(&cluster, &[0, 1, 2]).await;
     assert_eq!(vote(&cluster, &[0, 1, 2]).await, ids);
+    let log = clone.log();
+    for text in ["established TCP", "member remove", "etcdutl recover"] {
+        assert!(!log.contains(text), "{log}");
+    }
 }
 
 #[tokio::test]
-async fn a_second_process_on_the_real_directory_does_not_keep_the_member_out() {
+async fn a_member_whose_own_url_never_answers_starts() {
     let _shared = beside_others().await;
-    let cluster = three_voters(steady_machines(3)).await;
-    let (real, others) = (cluster.member(0), machines(1).build());
-    let directory = format!("--data-dir={}", real.data_dir().display());
-    start_clone(others.member(0), real, &[join_flag(&cluster), directory]);
-    assert_refused(others.member(0)).await;
-    let marker = real.data_dir().join("member/clone");
-    assert!(marker.exists());
-
-    real.kill9();
-    real.start();
+    let cluster = machines(1).build();
+    start(&cluster, &[0], &["--auto-init", "--cluster-size=1"]);
+    let member = cluster.member(0);
     write(&cluster, &[0]).await;
-    assert!(!marker.exists());
+    member.kill9();
+    let address = member.peer_url().trim_start_matches("http://");
+    let _silent = TcpListener::bind(address).expect("the port of the member");
+    member.start_once_with(&[format!("--listen-peer-urls={}", new_url())]);
+    write(&cluster, &[0]).await;
 }
 
 /// A member that has lost its disk asks for this list, and bootstraps again under its old ID if it gets none.
@@ -131,18 +113,4 @@ async fn a_member_with_static_flags_answers_a_request_that_arrives_during_its_re
     let mut response = String::new();
     socket.read_to_string(&mut response).expect("a response");
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
-}
-
-#[tokio::test]
-async fn a_member_whose_own_url_never_answers_starts() {
-    let _shared = beside_others().await;
-    let cluster = machines(1).build();
-    start(&cluster, &[0], &["--auto-init", "--cluster-size=1"]);
-    let member = cluster.member(0);
-    write(&cluster, &[0]).await;
-    member.kill9();
-    let address = member.peer_url().trim_start_matches("http://");
-    let _silent = TcpListener::bind(address).expect("the port of the member");
-    member.start_once_with(&[format!("--listen-peer-urls={}", new_url())]);
-    write(&cluster, &[0]).await;
 }
