@@ -209,11 +209,10 @@ impl Start<'_> {
             self.supervisor.tell(|it| it.needs_others(None));
             return Ok(Attempt::Waits(wait));
         }
-        if let Some(own) = identity {
-            let answers = self.members.ask(&config.peer_urls);
-            if let Some(wait) = self.supervisor.tell(|it| it.called_itself(own, &answers)) {
-                return Ok(Attempt::Waits(wait));
-            }
+        // A waiting clone does not read its log again at each attempt.
+        let known_clone = identity.filter(|_| self.supervisor.read(|it| it.is_clone()));
+        if let Some(wait) = known_clone.and_then(|own| self.call_itself(own)) {
+            return Ok(Attempt::Waits(wait));
         }
         directories::create(self.disk, &config)?;
         self.disk.pin_directories(&config.directory());
@@ -222,7 +221,23 @@ impl Start<'_> {
             false => recover::recover_on(self.disk, &config, None)
                 .map(|it| Attempt::Started(Box::new(it))),
         };
-        attempt.or_else(|error| self.heal(error, force, is_first))
+        // This process holds the lock of its directory, so a member that answers its call runs on another one.
+        let history = match &attempt {
+            Ok(Attempt::Started(it)) => Some(&it.history),
+            Ok(Attempt::Witness(it)) => Some(&it.history),
+            _ => None,
+        };
+        match history.and_then(|it| self.call_itself(it.identity())) {
+            Some(wait) => Ok(Attempt::Waits(wait)),
+            None => attempt.or_else(|error| self.heal(error, force, is_first)),
+        }
+    }
+
+    /// With `--join`, calls the member's own peer URLs. Returns the wait of a clone.
+    fn call_itself(&self, own: Identity) -> Option<Wait> {
+        self.config.join.as_ref()?;
+        let answers = self.members.ask(&self.config.peer_urls);
+        self.supervisor.tell(|it| it.called_itself(own, &answers))
     }
 
     fn heal(&self, error: StartError, force: Force, is_first: bool) -> Result<Attempt, StartError> {

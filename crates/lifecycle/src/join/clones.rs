@@ -6,8 +6,8 @@
 //! A member with static flags makes no call. To answer it, that member would have to refuse the requests that wait in its accept queue.
 //! A member that has lost its disk takes such a refusal for silence, and bootstraps again under its old ID.
 //!
-//! The result is not stored. A second process on the real member's own directory finds the same answer, and its record would keep
-//! the real member out.
+//! The member makes its first call while it holds the lock of its directory. Without the lock, it could reach its own predecessor in an
+//! overlapping restart. The result is not stored, so a restart ends any wait whose cause has gone.
 
 use crate::answer::{Answer, Answers};
 use crate::directory::Identity;
@@ -25,8 +25,8 @@ pub(crate) fn real_member_at(
 ) -> Option<String> {
     // A process that is only starting may be a waiting clone, to which one of the real member's URLs leads.
     let runs_as_own = |answer: &Answer| {
-        (answer.running())
-            .is_some_and(|it| it.role().is_some() && it.is_member(own.cluster_id, own.member_id))
+        let role = answer.running().and_then(|it| it.role());
+        role.is_some_and(|it| it.id == own.member_id) && !answer.contradicts(own)
     };
     let leads_here = |url: &String| {
         let joiner = answers.get(url).and_then(Answer::joiner);

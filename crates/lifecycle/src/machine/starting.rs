@@ -115,6 +115,11 @@ impl Machine {
         found.clone().map(|url| Reason::Clone(url).wait())
     }
 
+    /// Whether an earlier attempt has found the real member at this one's peer URLs.
+    pub fn is_clone(&self) -> bool {
+        self.start.real_member_at.is_some()
+    }
+
     /// An attempt has found a log with which it cannot run by itself.
     pub fn needs_others(&mut self, identity: Option<Identity>) {
         self.require(Phase::Starting);

@@ -12,6 +12,7 @@ use super::by_join_beside_copies::copy;
 use crate::beside_others;
 
 const STREAM_LOST: &str = "lost TCP streaming connection";
+const READY: &str = "ready to serve client requests";
 const CLONE_WAITS: &str = "Do not remove its ID from the cluster";
 
 /// Starts a copy of `real` that has all its flags, except the addresses on which it listens.
@@ -35,14 +36,17 @@ async fn write(cluster: &Cluster, indexes: &[usize]) {
     }
 }
 
-/// Stops the first member, copies its disk to a further machine, and starts that member again. Returns the flag `--join`.
-async fn copy_first_member(cluster: &Cluster, machine: &Member) -> String {
+/// Stops the first member, copies its disk to a further machine, and starts that member again.
+async fn copy_first_member(cluster: &Cluster, machine: &Member) {
     let real = cluster.member(0);
     real.kill9();
     copy(real.data_dir(), machine.data_dir());
     real.start();
     // The log of the clone lacks these writes.
     write(cluster, &[0, 1, 2]).await;
+}
+
+fn join_flag(cluster: &Cluster) -> String {
     let urls: Vec<&str> = cluster.members().iter().map(Member::peer_url).collect();
     format!("--join={}", urls.join(","))
 }
@@ -53,12 +57,12 @@ async fn a_clone_of_the_leader_waits_also_while_the_leader_restarts() {
     let (cluster, others) = (three_voters(steady_machines(3)).await, machines(1).build());
     let (real, clone) = (cluster.member(0), others.member(0));
     let ids = vote(&cluster, &[0, 1, 2]).await;
-    let join = copy_first_member(&cluster, clone).await;
+    copy_first_member(&cluster, clone).await;
     cluster.move_leader(0).await;
     let leadership = cluster.leader_and_term().await;
     let lost_streams = real.log().matches(STREAM_LOST).count();
 
-    start_clone(clone, real, &[&join]);
+    start_clone(clone, real, &[&join_flag(&cluster)]);
     clone.await_log(CLONE_WAITS).await;
     write(&cluster, &[0, 1, 2]).await;
     assert_eq!(real.log().matches(STREAM_LOST).count(), lost_streams);
@@ -74,6 +78,33 @@ async fn a_clone_of_the_leader_waits_also_while_the_leader_restarts() {
     for text in ["established TCP", "member remove", "etcdutl recover"] {
         assert!(!log.contains(text), "{log}");
     }
+}
+
+#[tokio::test]
+async fn a_process_that_waits_for_the_directory_of_its_predecessor_is_no_clone() {
+    let _shared = beside_others().await;
+    let (cluster, others) = (three_voters(steady_machines(3)).await, machines(1).build());
+    let (old, new) = (cluster.member(0), others.member(0));
+    let directory = format!("--data-dir={}", old.data_dir().display());
+    start_clone(new, old, &[&join_flag(&cluster), &directory]);
+    new.await_log("db file is flocked by another process").await;
+    // The peer URL never leads to the new process, like that of a proxy which waits until the member is ready.
+    old.terminate().await;
+    new.await_log(READY).await;
+    assert!(!new.log_contains(CLONE_WAITS));
+}
+
+#[tokio::test]
+async fn a_clone_can_be_forced_into_a_cluster_of_its_own() {
+    let _shared = beside_others().await;
+    let (cluster, others) = (three_voters(steady_machines(3)).await, machines(1).build());
+    let (real, clone) = (cluster.member(0), others.member(0));
+    let ids = vote(&cluster, &[0, 1, 2]).await;
+    copy_first_member(&cluster, clone).await;
+    start_clone(clone, real, &[&join_flag(&cluster), "--force-new-cluster"]);
+    clone.await_log(READY).await;
+    write(&cluster, &[0, 1, 2]).await;
+    assert_eq!(vote(&cluster, &[0, 1, 2]).await, ids);
 }
 
 #[tokio::test]
