@@ -142,6 +142,12 @@ async fn the_deepest_transaction_that_etcd_executes_ends_no_member() {
     const FRAME_BYTES: usize = 16 << 10;
     let _turn = beside_others().await;
     let builder = Cluster::builder().kinds(&[ServerKind::Etcd, ServerKind::Ferrite]);
+    // On a busy machine, etcd needs many seconds to write this transaction into its warnings about slow requests.
+    let without_warnings = [
+        "--warning-apply-duration=1h",
+        "--warning-unary-request-duration=1h",
+    ];
+    let builder = builder.extra_args_of(ServerKind::Etcd, &without_warnings);
     let cluster = builder.extra_args(&["--max-txn-ops=10000"]).start().await;
     cluster.leader().await;
     // The library would encode the levels recursively.
