@@ -221,7 +221,7 @@ impl Start<'_> {
             false => recover::recover_on(self.disk, &config, None)
                 .map(|it| Attempt::Started(Box::new(it))),
         };
-        // This process holds the lock of its directory, so a member that answers its call runs on another one.
+        // This process holds the lock of its directory, so a member that answers its call runs on another directory.
         let history = match &attempt {
             Ok(Attempt::Started(it)) => Some(&it.history),
             Ok(Attempt::Witness(it)) => Some(&it.history),

@@ -3,7 +3,7 @@
 //! The clone and the real member state the same IDs and URLs, so the other members cannot tell them apart. A member with a log therefore
 //! calls its own URLs before it starts. A member that gets no answer starts, so this check misses a clone while the real member is down.
 //!
-//! A member with static flags makes no call. To answer it, that member would have to refuse the requests that wait in its accept queue.
+//! A member with static flags makes no call. To answer its own call, that member would have to refuse the requests that wait in its accept queue.
 //! A member that has lost its disk takes such a refusal for silence, and bootstraps again under its old ID.
 //!
 //! The member makes its first call while it holds the lock of its directory. Without the lock, it could reach its own predecessor in an
@@ -12,8 +12,8 @@
 use crate::answer::{Answer, Answers};
 use crate::directory::Identity;
 
-/// Returns the URL at which another process takes part in raft with the IDs of `own`. `run` is the number of this process, `answers` are those at
-/// its own peer URLs, and `before` is the result of its last attempt.
+/// Returns the URL at which another process takes part in raft with the IDs and the origin of `own`. `run` is the random number that
+/// identifies this process. `answers` come from this process's peer URLs, and `before` is the result of its last attempt to start.
 ///
 /// That result holds until this process itself answers. The real member may only be restarting, and the log of its clone lacks what it
 /// has acknowledged.
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_own_answer_ends_the_wait() {
+    fn the_wait_ends_only_when_the_process_receives_its_own_call() {
         assert!(waits(Answer::Silent(String::new()), true));
         assert!(waits(starting(11), true));
         assert!(!waits(starting(OWN_RUN), true));

@@ -44,7 +44,7 @@ pub(super) struct StartState {
     pub(super) data_at: Option<String>,
     /// It has seen a cluster run, so it takes no such order.
     pub(super) has_seen_cluster: bool,
-    /// The own peer URL at which another process with its IDs has answered.
+    /// One of this member's peer URLs, if another process with this member's IDs has answered there.
     pub(super) real_member_at: Option<String>,
     /// The last search has shown [`rivals`](crate::join::replacement::rivals).
     pub(super) sees_rivals: bool,

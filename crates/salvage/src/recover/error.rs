@@ -44,7 +44,7 @@ pub enum RecoverError {
     File(#[from] Error),
 }
 
-/// What the end of a log in this term is good for.
+/// Tells the operator whether a log that ends in this term can be compared with the logs of other survivors.
 fn comparison(term: Term) -> &'static str {
     match term == BOOTSTRAP_TERM {
         true => {
