@@ -34,7 +34,8 @@ jobs:
         with:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
-      - uses: sigstore/cosign-installer@v3
+      # This version of the action installs cosign 3, with which docs/start/verify.md checks the signatures.
+      - uses: sigstore/cosign-installer@v4.1.0
       - name: Install the tools for arm64
         run: |
           sudo apt-get update
@@ -46,7 +47,7 @@ jobs:
         run: cargo xtask release --tag "$GITHUB_REF_NAME" --image-repository "$IMAGE"
       - name: Sign the checksums of the files
         working-directory: target/release-files
-        run: cosign sign-blob --yes --new-bundle-format --bundle SHA256SUMS.sigstore.json SHA256SUMS
+        run: cosign sign-blob --yes --bundle SHA256SUMS.sigstore.json SHA256SUMS
       - uses: actions/attest-build-provenance@v3
         with:
           subject-checksums: target/release-files/SHA256SUMS
