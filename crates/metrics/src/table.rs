@@ -316,7 +316,7 @@ pub mod on_scrape {
         CLUSTER_SIZE, Gauge, "ferrite_cluster_size",
             "With --join: the number of voters that the cluster admits.";
         OUTSIDE_MEMBER, Gauge, "ferrite_outside_member",
-            "With --join: 1 for each process outside the membership that asks this member for a place.";
+            "With --join: 1 for each process outside the membership that asks this member for admission.";
         PACING_IN_RAFT, Gauge, "ferrite_pacing_in_raft_bytes",
             "Cost of the proposals of this member's clients that are on their way through raft.";
         PACING_LOAD, Gauge, "ferrite_pacing_load",

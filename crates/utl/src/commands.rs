@@ -244,7 +244,7 @@ static BACKUP: &[Command<Run>] = &[
         |call| backup::run(BackupCommand::Diff, call),
         "Prints what changed between two moments",
     )
-    .usage("<place> --prefix {prefix} --from {time} [--to {time}] [options]")
+    .usage("<location> --prefix {prefix} --from {time} [--to {time}] [options]")
     .flags(&backup::flags::DIFF)
     .required(&["prefix", "from"])
     .examples(&[(
@@ -256,7 +256,7 @@ static BACKUP: &[Command<Run>] = &[
         |call| backup::run(BackupCommand::Get, call),
         "Prints keys as they were, without restoring anything",
     )
-    .usage("<place> <key> [--at {time}] [options]")
+    .usage("<location> <key> [--at {time}] [options]")
     .flags(&backup::flags::GET)
     .examples(&[(
         "A key as it was ten minutes ago",
@@ -267,7 +267,7 @@ static BACKUP: &[Command<Run>] = &[
         |call| backup::run(BackupCommand::List, call),
         "Lists from when to when one can go back, and each gap",
     )
-    .usage("<place>")
+    .usage("<location>")
     .examples(&[(
         "What is in a bucket",
         "etcdutl backup list s3://bucket/etcd",
@@ -277,7 +277,7 @@ static BACKUP: &[Command<Run>] = &[
         |call| backup::run(BackupCommand::Restore, call),
         "Creates a member's data directory as of any moment",
     )
-    .usage("<place> [--at {time}] --data-dir {output dir} [options]")
+    .usage("<location> [--at {time}] --data-dir {output dir} [options]")
     .flags(&backup::flags::RESTORE)
     .examples(&[(
         "A cluster of one member, as of a time in UTC",
@@ -288,7 +288,7 @@ static BACKUP: &[Command<Run>] = &[
         |call| backup::run(BackupCommand::Run, call),
         "Follows a cluster and saves every change until it is stopped",
     )
-    .usage("<place> [options]")
+    .usage("<location> [options]")
     .flags(&backup::flags::RUN)
     .examples(&[
         (
@@ -305,7 +305,7 @@ static BACKUP: &[Command<Run>] = &[
         |call| backup::run(BackupCommand::Undo, call),
         "Puts keys of the running cluster back to a moment, undoing every write up to the preview",
     )
-    .usage("<place> {--prefix|--pattern|--namespace} {keys} --at {time} [options]")
+    .usage("<location> {--prefix|--pattern|--namespace} {keys} --at {time} [options]")
     .flags(&backup::flags::UNDO)
     .examples(&[
         (
@@ -322,7 +322,7 @@ static BACKUP: &[Command<Run>] = &[
         |call| backup::run(BackupCommand::Verify, call),
         "Restores the latest state into a temporary file and compares it with the cluster",
     )
-    .usage("<place> [options]")
+    .usage("<location> [options]")
     .flags(&backup::flags::VERIFY)
     .examples(&[(
         "Against the running cluster",
