@@ -143,6 +143,8 @@ pub struct Starting {
     pub is_empty: bool,
     /// Its request for a new ID.
     pub request: Option<Request>,
+    /// A number that differs at each start of the process. By it, a process recognises its own answer.
+    pub run: u64,
     /// It has answered with status 503 and no statement, as Ferrite 0.2.0 does while it heals.
     #[serde(skip)]
     pub is_older: bool,

@@ -18,6 +18,7 @@
 //! 4. **Files are given up last** ([`start`], [`directory`]). They are set aside only when a quorum of the same history has a
 //!    leader, which has every acknowledged write. Files of another history, and a new restore, are never set aside.
 //! 5. **An order is executed once** ([`directory::Force`]). So a restart is the same as a kill.
+//! 6. **A clone that reaches the running member at its own peer URLs does not start** (`clones`).
 //!
 //! [`join`] has the same argument for members that find, grow and move their cluster by themselves. [`updated_learners`] keeps an
 //! operator's promotion from giving older members of etcd another quorum.
@@ -25,6 +26,7 @@
 //! Silence is no fact. Where an answer is missing, the step is a [`Wait`] that names the way out. `docs/recover/rejoin.md` has the limits.
 
 pub mod answer;
+mod clones;
 pub mod directory;
 pub mod flags;
 pub mod gate;

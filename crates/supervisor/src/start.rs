@@ -40,6 +40,8 @@ pub trait Members {
     fn ask(&self, urls: &[String]) -> Answers;
     /// The same, but it may return once one running member has answered.
     fn ask_any(&self, urls: &[String]) -> Answers;
+    /// Asks at this member's own URLs. It returns no answers once the machine [holds a call](ferrite_lifecycle::machine::Machine::holds_call).
+    fn ask_itself(&self, urls: &[String]) -> Answers;
     /// Runs a search that begins at the addresses of `--join`.
     fn search(&self, search: Search) -> Found;
     /// Returns a random number.
@@ -210,9 +212,11 @@ impl Start<'_> {
             return Ok(Attempt::Waits(wait));
         }
         // A waiting clone does not read its log again at each attempt.
-        let known_clone = identity.filter(|_| self.supervisor.read(|it| it.is_clone()));
-        if let Some(wait) = known_clone.and_then(|own| self.call_itself(own)) {
-            return Ok(Attempt::Waits(wait));
+        if let Some(url) = self.supervisor.read(|it| it.real_member_at()) {
+            let answers = self.members.ask(&[url]);
+            if let Some(wait) = self.supervisor.tell(|it| it.called_real_member(&answers)) {
+                return Ok(Attempt::Waits(wait));
+            }
         }
         directories::create(self.disk, &config)?;
         self.disk.pin_directories(&config.directory());
@@ -222,21 +226,22 @@ impl Start<'_> {
                 .map(|it| Attempt::Started(Box::new(it))),
         };
         // This process holds the lock of its directory, so a member that answers its call runs on another directory.
-        let history = match &attempt {
-            Ok(Attempt::Started(it)) => Some(&it.history),
-            Ok(Attempt::Witness(it)) => Some(&it.history),
+        let wait = match &attempt {
+            Ok(Attempt::Started(it)) => self.call_itself(&it.history, &it.newest_membership()),
+            Ok(Attempt::Witness(it)) => self.call_itself(&it.history, &it.record.cluster),
             _ => None,
         };
-        match history.and_then(|it| self.call_itself(it.identity())) {
+        match wait {
             Some(wait) => Ok(Attempt::Waits(wait)),
             None => attempt.or_else(|error| self.heal(error, force, is_first)),
         }
     }
 
-    /// With `--join`, calls the member's own peer URLs. Returns the wait of a clone.
-    fn call_itself(&self, own: Identity) -> Option<Wait> {
-        self.config.join.as_ref()?;
-        let answers = self.members.ask(&self.config.peer_urls);
+    /// Calls the member's own peer URLs. Returns the wait of a clone.
+    fn call_itself(&self, history: &HistoryFile, cluster: &Cluster) -> Option<Wait> {
+        let own = history.identity();
+        let urls = self.supervisor.read(|it| it.own_urls(own, cluster));
+        let answers = self.members.ask_itself(&urls);
         self.supervisor.tell(|it| it.called_itself(own, &answers))
     }
 

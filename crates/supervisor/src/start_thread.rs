@@ -172,6 +172,19 @@ impl Members for PeerPorts<'_> {
         })
     }
 
+    fn ask_itself(&self, urls: &[String]) -> Answers {
+        let (config, urls) = (self.config.clone(), urls.to_vec());
+        // The task outlives this function, so that the running member finds no abandoned TLS handshake in its queue.
+        let asked = (self.runtime).spawn(async move { questions::ask(&config, &urls).await });
+        let supervisor = self.supervisor.clone();
+        self.wait_for(async move {
+            tokio::select! {
+                answers = asked => answers.unwrap_or_default(),
+                () = supervisor.until_holding_call() => Answers::new(),
+            }
+        })
+    }
+
     fn search(&self, questions: Search) -> Found {
         let config = self.config.clone();
         self.wait_for(async move { search::run(&config, questions).await })

@@ -139,6 +139,16 @@ impl Supervisor {
         self.until(|it| it.starting().is_some()).await;
     }
 
+    /// Notes that a connection waits in the accept queue of a peer port.
+    pub fn note_queued_call(&self) {
+        self.tell(Machine::call_queued);
+    }
+
+    /// Waits until the process has a call that it will answer only when it runs.
+    pub(crate) async fn until_holding_call(&self) {
+        self.until(Machine::holds_call).await;
+    }
+
     /// Waits until the process is a spare.
     pub async fn until_spare(&self) {
         self.until(|it| it.view().is_spare()).await;

@@ -220,6 +220,10 @@ impl Members for PeerPorts<'_> {
             .collect()
     }
 
+    fn ask_itself(&self, urls: &[String]) -> Answers {
+        self.ask(urls)
+    }
+
     fn search(&self, search: Search) -> Found {
         self.search_from(self.from, search)
     }

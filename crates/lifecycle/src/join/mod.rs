@@ -12,12 +12,10 @@
 //!    all voters can form a second cluster, but each first stores the addresses of all ([`moves`]). So no process with an entry of
 //!    that cluster lists an original that has not taken part.
 //! 5. **A member does not vote with an earlier membership than it has stated** ([`rollback`]), once it meets a member that has heard it.
-//! 6. **A clone that reaches the running member at its own peer URLs does not start** (`clones`).
 
 pub mod addresses;
 pub mod admission;
 pub mod bootstrap;
-pub(crate) mod clones;
 pub mod departure;
 pub mod health;
 pub(crate) mod hindrance;

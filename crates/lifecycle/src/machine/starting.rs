@@ -9,9 +9,9 @@ use ferrite_proto::{LogIndex, Term};
 
 use super::state::{Machine, Phase};
 use crate::answer::{Answer, Answers, Plan, Request, Starting};
+use crate::clones::{has_answered_itself, listed_urls, real_member_at};
 use crate::directory::Identity;
 use crate::flags::Flags;
-use crate::join::clones::real_member_at;
 use crate::join::process::processes;
 use crate::join::replacement::rivals;
 use crate::join::search::{Found, Scope, Search};
@@ -107,17 +107,44 @@ impl Machine {
         }
     }
 
-    /// A member with `--join` and a log has got these answers at its own peer URLs. Returns the wait of a clone.
-    pub fn called_itself(&mut self, own: Identity, answers: &Answers) -> Option<Wait> {
-        self.require(Phase::Starting);
-        let found = &mut self.start.real_member_at;
-        *found = real_member_at(own, self.settings.run, answers, found.take());
-        found.clone().map(|url| Reason::Clone(url).wait())
+    /// The URLs that a member with this membership calls, to find out whether it is a clone.
+    pub fn own_urls(&self, own: Identity, cluster: &Cluster) -> Vec<String> {
+        match self.joins() {
+            true => self.settings.peer_urls.clone(),
+            false => listed_urls(own, cluster),
+        }
     }
 
-    /// Whether an earlier attempt has found the real member at this one's peer URLs.
-    pub fn is_clone(&self) -> bool {
-        self.start.real_member_at.is_some()
+    /// A connection waits in the accept queue of a peer port.
+    pub fn call_queued(&mut self) {
+        self.start.has_queued_call = true;
+    }
+
+    /// Whether a call waits that this process will answer only when it runs. That ends the call of its own URLs.
+    pub fn holds_call(&self) -> bool {
+        self.start.has_queued_call && self.start.statement.is_none()
+    }
+
+    /// A member has read its log, and has got these answers at its own URLs. Returns the wait of a clone.
+    pub fn called_itself(&mut self, own: Identity, answers: &Answers) -> Option<Wait> {
+        let url = real_member_at(own, answers)?;
+        self.needs_others(Some(own));
+        self.start.real_member_at = Some(url.clone());
+        Some(Reason::Clone(url.clone()).wait())
+    }
+
+    /// The URL at which an earlier attempt has found the real member.
+    pub fn real_member_at(&self) -> Option<String> {
+        self.start.real_member_at.clone()
+    }
+
+    /// A clone has called that URL again. Returns its wait, unless the URL has led to this process.
+    pub fn called_real_member(&mut self, answers: &Answers) -> Option<Wait> {
+        self.require(Phase::Starting);
+        if has_answered_itself(self.settings.run, answers) {
+            self.start.real_member_at = None;
+        }
+        self.real_member_at().map(|url| Reason::Clone(url).wait())
     }
 
     /// An attempt has found a log with which it cannot run by itself.
@@ -125,6 +152,7 @@ impl Machine {
         self.require(Phase::Starting);
         self.start.statement = Some(Starting {
             joiner: self.joiner(identity),
+            run: self.settings.run,
             ..Starting::default()
         });
     }
@@ -146,6 +174,7 @@ impl Machine {
             is_empty,
             request: request.filter(|_| self.joins()),
             joiner: self.joiner(None),
+            run: self.settings.run,
             is_older: false,
         });
     }

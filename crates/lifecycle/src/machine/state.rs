@@ -46,6 +46,8 @@ pub(super) struct StartState {
     pub(super) has_seen_cluster: bool,
     /// One of this member's peer URLs, if another process with this member's IDs has answered there.
     pub(super) real_member_at: Option<String>,
+    /// A connection has arrived at a peer port before the member had a statement.
+    pub(super) has_queued_call: bool,
     /// The last search has shown [`rivals`](crate::join::replacement::rivals).
     pub(super) sees_rivals: bool,
 }

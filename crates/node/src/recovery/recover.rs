@@ -98,6 +98,12 @@ impl Recovered {
         let log = self.restarted.then(|| self.storage.log());
         IdGenerator::new(self.member_id, unix_ms, log, nonce)
     }
+
+    /// The membership after all changes in the log, including those that the member has not applied.
+    pub fn newest_membership(&self) -> Cluster {
+        let applied = self.applier.progress().index;
+        with_later_changes(self.applier.cluster(), self.storage.log(), applied)
+    }
 }
 
 /// Whether this member has run before.

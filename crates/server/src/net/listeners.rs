@@ -2,6 +2,7 @@
 
 use crate::config::listeners::{Settings, SocketOptions};
 use std::net::TcpListener;
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
@@ -73,6 +74,21 @@ impl Listener {
                 ferrite_net::Listener::Unix(tokio::net::UnixListener::from_std(listener)?)
             }
         })
+    }
+
+    /// Waits until a connection is in the accept queue, and leaves it there.
+    ///
+    /// # Errors
+    /// Returns the system's error.
+    pub async fn until_connection_waits(&self) -> std::io::Result<()> {
+        let socket = match self {
+            Listener::Tcp(listener) => listener.as_fd(),
+            Listener::Unix(listener, _) => listener.as_fd(),
+        };
+        // A listening socket is readable while its queue holds a connection. Tokio offers that wait only for streams.
+        let socket = std::net::TcpStream::from(socket.try_clone_to_owned()?);
+        socket.set_nonblocking(true)?;
+        tokio::net::TcpStream::from_std(socket)?.readable().await
     }
 
     /// Registers the listener with the current runtime. For a Unix socket, also returns the guard of its file.

@@ -12,6 +12,8 @@ use ferrite_supervisor::Supervisor;
 use ferrite_supervisor::callers::{self, CONFIRM_PATH, confirmation};
 use ferrite_supervisor::questions::{EMPTY_HEADER, STATEMENT_PATH};
 use ferrite_tls::TlsInfo;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -58,7 +60,10 @@ pub fn bind_all(
 /// Answers other members once the start needs them: members that start together would otherwise all wait for a response. During an
 /// ordinary restart, requests wait in the accept queue.
 pub async fn answer_while_starting(ports: &[PeerEndpoint], supervisor: &Supervisor) -> Infallible {
-    supervisor.until_stated().await;
+    tokio::select! {
+        () = supervisor.until_stated() => {}
+        never = note_queued_call(ports, supervisor) => match never {},
+    }
     let mut listening = JoinSet::new();
     for port in ports {
         // If a listener cannot be cloned, the other members wait until their timeout.
@@ -82,6 +87,17 @@ pub async fn answer_while_starting(ports: &[PeerEndpoint], supervisor: &Supervis
             }
         });
     }
+    std::future::pending().await
+}
+
+/// Tells the supervisor when the first connection waits in an accept queue.
+async fn note_queued_call(ports: &[PeerEndpoint], supervisor: &Supervisor) -> Infallible {
+    let mut waits: FuturesUnordered<_> = (ports.iter())
+        .map(|port| port.listener.until_connection_waits())
+        .collect();
+    // After an error, the member starts as if it had been called.
+    waits.next().await;
+    supervisor.note_queued_call();
     std::future::pending().await
 }
 

@@ -1,11 +1,12 @@
-//! A clone with `--join` that still advertises the peer URL of the real member does not disturb the cluster.
+//! A clone that finds the real member at its own peer URL does not disturb the cluster.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Instant;
 
-use ferrite_testkit::ServerKind::Ferrite;
+use ferrite_testkit::ServerKind::{Etcd, Ferrite};
 use ferrite_testkit::{Cluster, Member, Ports, WAIT_TIMEOUT, put_until_accepted};
+use tokio::io::copy_bidirectional;
 
 use super::by_join::{machines, new_url, start, steady_machines, three_voters, vote};
 use super::by_join_beside_copies::copy;
@@ -17,9 +18,10 @@ const CLONE_WAITS: &str = "Do not remove its ID from the cluster";
 
 /// Starts a copy of `real` that has all its flags, except the addresses on which it listens.
 fn start_clone(machine: &Member, real: &Member, more: &[&str]) {
+    let scheme = real.peer_url().split(':').next().expect("a scheme");
     let own = [
         format!("--data-dir={}", machine.data_dir().display()),
-        format!("--listen-peer-urls={}", new_url()),
+        format!("--listen-peer-urls={}", new_url().replace("http", scheme)),
         format!(
             "--listen-client-urls=http://127.0.0.1:{}",
             Ports::take_until_exit()
@@ -39,6 +41,7 @@ async fn write(cluster: &Cluster, indexes: &[usize]) {
 /// Stops the first member, copies its disk to a further machine, and starts that member again.
 async fn copy_first_member(cluster: &Cluster, machine: &Member) {
     let real = cluster.member(0);
+    write(cluster, &[0]).await;
     real.kill9();
     copy(real.data_dir(), machine.data_dir());
     real.start();
@@ -51,33 +54,97 @@ fn join_flag(cluster: &Cluster) -> String {
     format!("--join={}", urls.join(","))
 }
 
-#[tokio::test]
-async fn a_clone_of_the_leader_waits_also_while_the_leader_restarts() {
-    let _shared = beside_others().await;
-    let (cluster, others) = (three_voters(steady_machines(3)).await, machines(1).build());
+/// Starts a clone of the leader with further flags, and checks that the clone waits, also while the leader restarts.
+async fn assert_clone_stays_out(cluster: &Cluster, flags: &[&str]) {
+    let others = machines(1).build();
     let (real, clone) = (cluster.member(0), others.member(0));
-    let ids = vote(&cluster, &[0, 1, 2]).await;
-    copy_first_member(&cluster, clone).await;
+    let ids = vote(cluster, &[0, 1, 2]).await;
+    copy_first_member(cluster, clone).await;
     cluster.move_leader(0).await;
     let leadership = cluster.leader_and_term().await;
     let lost_streams = real.log().matches(STREAM_LOST).count();
 
-    start_clone(clone, real, &[&join_flag(&cluster)]);
+    start_clone(clone, real, flags);
     clone.await_log(CLONE_WAITS).await;
-    write(&cluster, &[0, 1, 2]).await;
+    write(cluster, &[0, 1, 2]).await;
     assert_eq!(real.log().matches(STREAM_LOST).count(), lost_streams);
     assert_eq!(cluster.leader_and_term().await, leadership);
 
     // If the clone acknowledged these writes, the real member would return without them, and lose its ID.
     real.kill9();
-    write(&cluster, &[1, 2]).await;
+    write(cluster, &[1, 2]).await;
     real.start();
-    write(&cluster, &[0, 1, 2]).await;
-    assert_eq!(vote(&cluster, &[0, 1, 2]).await, ids);
+    write(cluster, &[0, 1, 2]).await;
+    assert_eq!(vote(cluster, &[0, 1, 2]).await, ids);
     let log = clone.log();
     for text in ["established TCP", "member remove", "etcdutl recover"] {
         assert!(!log.contains(text), "{log}");
     }
+}
+
+#[tokio::test]
+async fn a_clone_of_the_leader_waits_also_while_the_leader_restarts() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(steady_machines(3)).await;
+    assert_clone_stays_out(&cluster, &[&join_flag(&cluster)]).await;
+}
+
+#[tokio::test]
+async fn a_clone_with_static_flags_waits_whichever_url_it_advertises() {
+    let _shared = beside_others().await;
+    let machines = steady_machines(3).encrypted_peers();
+    let cluster = machines.extra_args(&["--peer-auto-tls"]).start().await;
+    assert_clone_stays_out(&cluster, &[]).await;
+    let url = new_url().replace("http", "https");
+    let advertised = format!("--initial-advertise-peer-urls={url}");
+    let listed = format!("--initial-cluster=m0={url}");
+    assert_clone_stays_out(&cluster, &[&advertised, &listed]).await;
+}
+
+#[tokio::test]
+async fn a_clone_of_a_member_that_runs_etcd_waits() {
+    let _shared = beside_others().await;
+    let cluster = steady_machines(3).kinds(&[Etcd; 3]).start().await;
+    assert_clone_stays_out(&cluster, &[]).await;
+}
+
+#[tokio::test]
+async fn a_clone_starts_once_its_listed_url_leads_to_it() {
+    let _shared = beside_others().await;
+    let (cluster, others) = (steady_machines(3).start().await, machines(1).build());
+    let (real, clone) = (cluster.member(0), others.member(0));
+    copy_first_member(&cluster, clone).await;
+    let listening = new_url();
+    start_clone(clone, real, &[&format!("--listen-peer-urls={listening}")]);
+    clone.await_log(CLONE_WAITS).await;
+
+    real.kill9();
+    let address_of = |url: &str| url.trim_start_matches("http://").to_owned();
+    let proxy = tokio::net::TcpListener::bind(address_of(real.peer_url())).await;
+    let proxy = proxy.expect("the port of the real member");
+    let target = address_of(&listening);
+    tokio::spawn(async move {
+        while let Ok((mut incoming, _)) = proxy.accept().await {
+            if let Ok(mut outgoing) = tokio::net::TcpStream::connect(&target).await {
+                tokio::spawn(async move { copy_bidirectional(&mut incoming, &mut outgoing).await });
+            }
+        }
+    });
+    clone.await_log("serving peer traffic").await;
+}
+
+#[tokio::test]
+async fn a_copy_of_a_sole_member_with_static_flags_starts_beside_it() {
+    let _shared = beside_others().await;
+    let (cluster, others) = (machines(1).start().await, machines(1).build());
+    let (real, clone) = (cluster.member(0), others.member(0));
+    write(&cluster, &[0]).await;
+    real.kill9();
+    copy(real.data_dir(), clone.data_dir());
+    real.start();
+    write(&cluster, &[0]).await;
+    start_clone(clone, real, &[]);
+    clone.await_log(READY).await;
 }
 
 #[tokio::test]
@@ -94,17 +161,29 @@ async fn a_process_that_waits_for_the_directory_of_its_predecessor_is_no_clone()
     assert!(!new.log_contains(CLONE_WAITS));
 }
 
+async fn assert_forced_clone_serves_alone(cluster: &Cluster, flags: &[&str]) {
+    let others = machines(1).build();
+    let (real, clone) = (cluster.member(0), others.member(0));
+    let ids = vote(cluster, &[0, 1, 2]).await;
+    copy_first_member(cluster, clone).await;
+    start_clone(clone, real, &[flags, &["--force-new-cluster"]].concat());
+    clone.await_log(READY).await;
+    write(cluster, &[0, 1, 2]).await;
+    assert_eq!(vote(cluster, &[0, 1, 2]).await, ids);
+}
+
 #[tokio::test]
 async fn a_clone_can_be_forced_into_a_cluster_of_its_own() {
     let _shared = beside_others().await;
-    let (cluster, others) = (three_voters(steady_machines(3)).await, machines(1).build());
-    let (real, clone) = (cluster.member(0), others.member(0));
-    let ids = vote(&cluster, &[0, 1, 2]).await;
-    copy_first_member(&cluster, clone).await;
-    start_clone(clone, real, &[&join_flag(&cluster), "--force-new-cluster"]);
-    clone.await_log(READY).await;
-    write(&cluster, &[0, 1, 2]).await;
-    assert_eq!(vote(&cluster, &[0, 1, 2]).await, ids);
+    let cluster = three_voters(steady_machines(3)).await;
+    assert_forced_clone_serves_alone(&cluster, &[&join_flag(&cluster)]).await;
+}
+
+#[tokio::test]
+async fn a_clone_of_a_member_that_runs_etcd_can_be_forced_into_a_cluster_of_its_own() {
+    let _shared = beside_others().await;
+    let cluster = steady_machines(3).kinds(&[Etcd; 3]).start().await;
+    assert_forced_clone_serves_alone(&cluster, &[]).await;
 }
 
 #[tokio::test]

@@ -1,0 +1,148 @@
+//! Keeps a clone from starting beside the member that it was copied from.
+//!
+//! The clone and the real member state the same IDs, so the other members cannot tell them apart. A member with a log therefore calls
+//! its own URLs before it starts. A member that gets no answer starts, so this check misses a clone while the real member is down.
+//!
+//! A member with static flags accepts no connection during that call. It would have to refuse the requests in its accept queue. A member
+//! that has lost its disk takes such a refusal for silence, and bootstraps again under its old ID. So the call ends as soon as any
+//! connection waits in the queue. That connection is the call itself or a call of a peer, and both show that the URLs lead to this process.
+//!
+//! The member makes its first call while it holds the lock of its directory. Without the lock, it could reach its own predecessor in an
+//! overlapping restart. The result is not stored, so a restart ends any wait whose cause has gone.
+
+use ferrite_membership::Cluster;
+
+use crate::answer::{Answer, Answers, Running};
+use crate::directory::Identity;
+use crate::succession::real_urls;
+
+/// The URLs that a member with static flags calls. Its peers ignore the URLs in its flags, so these are the listed ones.
+///
+/// A member without peers calls nothing. It can disturb no cluster, and unrelated members with default flags have the same IDs and URL.
+pub(crate) fn listed_urls(own: Identity, cluster: &Cluster) -> Vec<String> {
+    let entry = cluster.member(own.member_id);
+    (entry.filter(|_| cluster.members.len() > 1)).map_or_else(Vec::new, real_urls)
+}
+
+/// Returns the URL at which another process takes part in raft with the IDs and the origin of `own`.
+///
+/// A process that is only starting does not count. It may be a waiting clone, to which one of the real member's URLs leads.
+pub(crate) fn real_member_at(own: Identity, answers: &Answers) -> Option<&String> {
+    let has_own_id = |url: &String, running: &Running| match running.role() {
+        Some(role) => role.id == own.member_id,
+        // etcd does not state its ID, but its member list says which ID belongs to the URL.
+        None => listed_urls(own, &running.cluster).contains(url),
+    };
+    let found = answers.iter().find(|(url, answer)| {
+        answer.running().is_some_and(|it| has_own_id(url, it)) && !answer.contradicts(own)
+    });
+    found.map(|(url, _)| url)
+}
+
+/// Whether the process with the random number `run` has received its own call. Only that ends the wait of a clone, because a silent
+/// real member may only be restarting. The log of the clone lacks what the real member has acknowledged.
+pub(crate) fn has_answered_itself(run: u64, answers: &Answers) -> bool {
+    (answers.values()).any(|answer| matches!(answer, Answer::Starting(it) if it.run == run))
+}
+
+#[cfg(test)]
+mod tests {
+    use ferrite_membership::{ClusterId, Member};
+    use ferrite_proto::MemberId;
+
+    use super::*;
+    use crate::answer::{Program, Role, Starting};
+    use crate::history::History;
+
+    const URL: &str = "http://a:2380";
+    const OWN_RUN: u64 = 10;
+
+    const OWN: Identity = Identity {
+        cluster_id: ClusterId(1),
+        member_id: MemberId(1),
+        history: History {
+            origin: None,
+            mark: None,
+            parent_mark: None,
+        },
+    };
+
+    /// A cluster whose members have these URLs, and IDs from 1.
+    fn cluster(id: u64, urls: &[&str]) -> Cluster {
+        let members = urls.iter().zip(1..).map(|(url, id)| Member {
+            id: MemberId(id),
+            peer_urls: vec![(*url).to_owned()],
+            ..Member::default()
+        });
+        Cluster::from_members(ClusterId(id), members)
+    }
+
+    fn starting(run: u64) -> Answers {
+        let statement = Starting {
+            run,
+            ..Starting::default()
+        };
+        [(URL.to_owned(), Answer::Starting(statement))].into()
+    }
+
+    fn silent() -> Answers {
+        [(URL.to_owned(), Answer::Silent(String::new()))].into()
+    }
+
+    fn running(cluster: Cluster, program: Program) -> Answers {
+        let statement = Running {
+            cluster,
+            history: OWN.history,
+            is_untouched: false,
+            program,
+            joiner: None,
+        };
+        [(URL.to_owned(), Answer::Running(Box::new(statement)))].into()
+    }
+
+    fn ferrite(cluster_id: u64, member_id: u64) -> Answers {
+        let role = Role {
+            id: MemberId(member_id),
+            ..Role::default()
+        };
+        running(cluster(cluster_id, &[URL]), Program::Ferrite(role))
+    }
+
+    fn etcd(cluster_id: u64, urls: &[&str]) -> Answers {
+        running(cluster(cluster_id, urls), Program::Etcd(None))
+    }
+
+    #[test]
+    fn only_a_running_process_with_the_same_ids_is_the_real_member() {
+        for answers in [ferrite(1, 1), etcd(1, &[URL, "http://b:2380"])] {
+            assert!(real_member_at(OWN, &answers).is_some_and(|url| url == URL));
+        }
+        for answers in [
+            ferrite(1, 2),
+            ferrite(2, 1),
+            etcd(1, &["http://b:2380", URL]),
+            etcd(2, &[URL, "http://b:2380"]),
+            starting(11),
+            silent(),
+        ] {
+            assert_eq!(real_member_at(OWN, &answers), None);
+        }
+    }
+
+    #[test]
+    fn a_process_recognises_only_its_own_answer() {
+        assert!(has_answered_itself(OWN_RUN, &starting(OWN_RUN)));
+        for answers in [starting(11), silent(), ferrite(1, 1)] {
+            assert!(!has_answered_itself(OWN_RUN, &answers));
+        }
+    }
+
+    #[test]
+    fn a_member_without_peers_calls_nothing() {
+        assert!(listed_urls(OWN, &cluster(1, &[URL])).is_empty());
+        assert_eq!(
+            listed_urls(OWN, &cluster(1, &[URL, "http://b:2380"])),
+            [URL]
+        );
+    }
+}
