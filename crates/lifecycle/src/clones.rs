@@ -4,8 +4,8 @@
 //! its own URLs before it starts. A member that gets no answer starts, so this check misses a clone while the real member is down.
 //!
 //! A member with static flags accepts no connection during that call. It would have to refuse the requests in its accept queue. A member
-//! that has lost its disk takes such a refusal for silence, and bootstraps again under its old ID. So the call ends as soon as any
-//! connection waits in the queue. That connection is the call itself or a call of a peer, and both show that the URLs lead to this process.
+//! that has lost its disk takes such a refusal for silence, and bootstraps again under its old ID. So the call ends when a connection
+//! arrives in the queue during the call. That connection is the call itself, unless another program happens to connect in the same moment.
 //!
 //! The member makes its first call while it holds the lock of its directory. Without the lock, it could reach its own predecessor in an
 //! overlapping restart. The result is not stored, so a restart ends any wait whose cause has gone.
@@ -24,25 +24,31 @@ pub(crate) fn listed_urls(own: Identity, cluster: &Cluster) -> Vec<String> {
     (entry.filter(|_| cluster.members.len() > 1)).map_or_else(Vec::new, real_urls)
 }
 
-/// Returns the URL at which another process takes part in raft with the IDs and the origin of `own`.
+/// Returns the URL at which another process takes part in raft with the IDs and the origin of `own`. `run` is the random number that
+/// identifies this process. `answers` come from this process's peer URLs, and `before` is the result of its last attempt to start.
 ///
-/// A process that is only starting does not count. It may be a waiting clone, to which one of the real member's URLs leads.
-pub(crate) fn real_member_at(own: Identity, answers: &Answers) -> Option<&String> {
+/// That result holds until this process itself, or a member with other IDs, answers there. A silent real member may only be restarting,
+/// and the log of its clone lacks what it has acknowledged.
+pub(crate) fn real_member_at(
+    own: Identity,
+    run: u64,
+    answers: &Answers,
+    before: Option<&String>,
+) -> Option<String> {
     let has_own_id = |url: &String, running: &Running| match running.role() {
         Some(role) => role.id == own.member_id,
         // etcd does not state its ID, but its member list says which ID belongs to the URL.
         None => listed_urls(own, &running.cluster).contains(url),
     };
-    let found = answers.iter().find(|(url, answer)| {
-        answer.running().is_some_and(|it| has_own_id(url, it)) && !answer.contradicts(own)
+    let found = answers.iter().find(|(url, answer)| match answer {
+        Answer::Starting(it) if it.run == run => false,
+        _ => match answer.running() {
+            Some(running) => has_own_id(url, running) && !answer.contradicts(own),
+            // A process that is only starting may be a waiting clone, to which one of the real member's URLs leads.
+            None => before == Some(url),
+        },
     });
-    found.map(|(url, _)| url)
-}
-
-/// Whether the process with the random number `run` has received its own call. Only that ends the wait of a clone, because a silent
-/// real member may only be restarting. The log of the clone lacks what the real member has acknowledged.
-pub(crate) fn has_answered_itself(run: u64, answers: &Answers) -> bool {
-    (answers.values()).any(|answer| matches!(answer, Answer::Starting(it) if it.run == run))
+    found.map(|(url, _)| url.clone())
 }
 
 #[cfg(test)]
@@ -112,28 +118,36 @@ mod tests {
         running(cluster(cluster_id, urls), Program::Etcd(None))
     }
 
+    /// Whether a process waits after these answers: first if it has not waited before, and then if it has.
+    fn waits(answers: &Answers) -> [bool; 2] {
+        [None, Some(&URL.to_owned())]
+            .map(|before| real_member_at(OWN, OWN_RUN, answers, before).is_some())
+    }
+
     #[test]
-    fn only_a_running_process_with_the_same_ids_is_the_real_member() {
+    fn a_running_process_with_the_same_ids_begins_the_wait() {
         for answers in [ferrite(1, 1), etcd(1, &[URL, "http://b:2380"])] {
-            assert!(real_member_at(OWN, &answers).is_some_and(|url| url == URL));
-        }
-        for answers in [
-            ferrite(1, 2),
-            ferrite(2, 1),
-            etcd(1, &["http://b:2380", URL]),
-            etcd(2, &[URL, "http://b:2380"]),
-            starting(11),
-            silent(),
-        ] {
-            assert_eq!(real_member_at(OWN, &answers), None);
+            assert_eq!(waits(&answers), [true, true]);
         }
     }
 
     #[test]
-    fn a_process_recognises_only_its_own_answer() {
-        assert!(has_answered_itself(OWN_RUN, &starting(OWN_RUN)));
-        for answers in [starting(11), silent(), ferrite(1, 1)] {
-            assert!(!has_answered_itself(OWN_RUN, &answers));
+    fn silence_and_another_starting_process_change_nothing() {
+        for answers in [silent(), starting(11)] {
+            assert_eq!(waits(&answers), [false, true]);
+        }
+    }
+
+    #[test]
+    fn the_own_answer_or_a_member_with_other_ids_ends_the_wait() {
+        for answers in [
+            starting(OWN_RUN),
+            ferrite(1, 2),
+            ferrite(2, 1),
+            etcd(1, &["http://b:2380", URL]),
+            etcd(2, &[URL, "http://b:2380"]),
+        ] {
+            assert_eq!(waits(&answers), [false, false]);
         }
     }
 

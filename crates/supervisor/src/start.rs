@@ -40,7 +40,7 @@ pub trait Members {
     fn ask(&self, urls: &[String]) -> Answers;
     /// The same, but it may return once one running member has answered.
     fn ask_any(&self, urls: &[String]) -> Answers;
-    /// Asks at this member's own URLs. It returns no answers once the machine [holds a call](ferrite_lifecycle::machine::Machine::holds_call).
+    /// Asks at this member's own URLs. Like [`Members::ask_any`], but it returns no answers if the call arrives in the member's accept queue.
     fn ask_itself(&self, urls: &[String]) -> Answers;
     /// Runs a search that begins at the addresses of `--join`.
     fn search(&self, search: Search) -> Found;
@@ -212,9 +212,9 @@ impl Start<'_> {
             return Ok(Attempt::Waits(wait));
         }
         // A waiting clone does not read its log again at each attempt.
-        if let Some(url) = self.supervisor.read(|it| it.real_member_at()) {
+        if let Some((own, url)) = self.supervisor.read(|it| it.cloned_member()) {
             let answers = self.members.ask(&[url]);
-            if let Some(wait) = self.supervisor.tell(|it| it.called_real_member(&answers)) {
+            if let Some(wait) = self.supervisor.tell(|it| it.called_itself(own, &answers)) {
                 return Ok(Attempt::Waits(wait));
             }
         }

@@ -174,13 +174,17 @@ impl Members for PeerPorts<'_> {
 
     fn ask_itself(&self, urls: &[String]) -> Answers {
         let (config, urls) = (self.config.clone(), urls.to_vec());
-        // The task outlives this function, so that the running member finds no abandoned TLS handshake in its queue.
-        let asked = (self.runtime).spawn(async move { questions::ask(&config, &urls).await });
         let supervisor = self.supervisor.clone();
         self.wait_for(async move {
+            let queued = supervisor.signals().queued_connection.notified();
+            // The call outlives this function, so that the running member finds no abandoned TLS handshake in its queue.
+            let asked = tokio::spawn(async move {
+                questions::ask_until(&config, &urls, |it| it.running().is_some()).await
+            });
             tokio::select! {
+                biased;
                 answers = asked => answers.unwrap_or_default(),
-                () = supervisor.until_holding_call() => Answers::new(),
+                () = queued => Answers::new(),
             }
         })
     }

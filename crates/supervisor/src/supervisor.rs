@@ -49,6 +49,8 @@ struct Inner {
 pub(crate) struct Signals {
     /// The machine has taken an event.
     changed: Notify,
+    /// A connection has arrived at a peer port that accepts nothing yet.
+    pub(crate) queued_connection: Notify,
     /// The next round should begin early.
     pub(crate) news: Notify,
     /// The member is about to leave.
@@ -139,14 +141,9 @@ impl Supervisor {
         self.until(|it| it.starting().is_some()).await;
     }
 
-    /// Notes that a connection waits in the accept queue of a peer port.
-    pub fn note_queued_call(&self) {
-        self.tell(Machine::call_queued);
-    }
-
-    /// Waits until the process has a call that it will answer only when it runs.
-    pub(crate) async fn until_holding_call(&self) {
-        self.until(Machine::holds_call).await;
+    /// Notes that a connection has arrived at a peer port, and stays in its accept queue.
+    pub fn note_queued_connection(&self) {
+        self.0.signals.queued_connection.notify_waiters();
     }
 
     /// Waits until the process is a spare.

@@ -9,7 +9,7 @@ use ferrite_proto::{LogIndex, Term};
 
 use super::state::{Machine, Phase};
 use crate::answer::{Answer, Answers, Plan, Request, Starting};
-use crate::clones::{has_answered_itself, listed_urls, real_member_at};
+use crate::clones::{listed_urls, real_member_at};
 use crate::directory::Identity;
 use crate::flags::Flags;
 use crate::join::process::processes;
@@ -115,36 +115,19 @@ impl Machine {
         }
     }
 
-    /// A connection waits in the accept queue of a peer port.
-    pub fn call_queued(&mut self) {
-        self.start.has_queued_call = true;
-    }
-
-    /// Whether a call waits that this process will answer only when it runs. That ends the call of its own URLs.
-    pub fn holds_call(&self) -> bool {
-        self.start.has_queued_call && self.start.statement.is_none()
-    }
-
-    /// A member has read its log, and has got these answers at its own URLs. Returns the wait of a clone.
+    /// A member with a log has got these answers at its own peer URLs. Returns the wait of a clone.
     pub fn called_itself(&mut self, own: Identity, answers: &Answers) -> Option<Wait> {
-        let url = real_member_at(own, answers)?;
-        self.needs_others(Some(own));
-        self.start.real_member_at = Some(url.clone());
-        Some(Reason::Clone(url.clone()).wait())
-    }
-
-    /// The URL at which an earlier attempt has found the real member.
-    pub fn real_member_at(&self) -> Option<String> {
-        self.start.real_member_at.clone()
-    }
-
-    /// A clone has called that URL again. Returns its wait, unless the URL has led to this process.
-    pub fn called_real_member(&mut self, answers: &Answers) -> Option<Wait> {
         self.require(Phase::Starting);
-        if has_answered_itself(self.settings.run, answers) {
-            self.start.real_member_at = None;
-        }
-        self.real_member_at().map(|url| Reason::Clone(url).wait())
+        let before = self.start.cloned.take().map(|(_, url)| url);
+        let url = real_member_at(own, self.settings.run, answers, before.as_ref())?;
+        self.needs_others(Some(own));
+        self.start.cloned = Some((own, url.clone()));
+        Some(Reason::Clone(url).wait())
+    }
+
+    /// The member of which this process is a clone, and the URL at which an earlier attempt has found that member.
+    pub fn cloned_member(&self) -> Option<(Identity, String)> {
+        self.start.cloned.clone()
     }
 
     /// An attempt has found a log with which it cannot run by itself.

@@ -44,10 +44,8 @@ pub(super) struct StartState {
     pub(super) data_at: Option<String>,
     /// It has seen a cluster run, so it takes no such order.
     pub(super) has_seen_cluster: bool,
-    /// One of this member's peer URLs, if another process with this member's IDs has answered there.
-    pub(super) real_member_at: Option<String>,
-    /// A connection has arrived at a peer port before the member had a statement.
-    pub(super) has_queued_call: bool,
+    /// This member's IDs and one of its peer URLs, if another process with those IDs has answered there.
+    pub(super) cloned: Option<(Identity, String)>,
     /// The last search has shown [`rivals`](crate::join::replacement::rivals).
     pub(super) sees_rivals: bool,
 }

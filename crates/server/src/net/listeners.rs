@@ -1,6 +1,7 @@
 //! Binds the sockets for clients and metrics, and defines their security and traffic.
 
 use crate::config::listeners::{Settings, SocketOptions};
+use std::convert::Infallible;
 use std::net::TcpListener;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::FileTypeExt;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 
 use ferrite_net::ListenOptions;
 use ferrite_tls::{ServerTls, TlsInfo};
+use tokio::io::Interest;
 
 use crate::config::urls::Url;
 
@@ -76,19 +78,24 @@ impl Listener {
         })
     }
 
-    /// Waits until a connection is in the accept queue, and leaves it there.
+    /// Calls `arrived` whenever connections arrive, and leaves them in the accept queue.
     ///
     /// # Errors
     /// Returns the system's error.
-    pub async fn until_connection_waits(&self) -> std::io::Result<()> {
+    pub async fn watch_accept_queue(&self, arrived: impl Fn()) -> std::io::Result<Infallible> {
         let socket = match self {
             Listener::Tcp(listener) => listener.as_fd(),
             Listener::Unix(listener, _) => listener.as_fd(),
         };
-        // A listening socket is readable while its queue holds a connection. Tokio offers that wait only for streams.
+        // Each new connection makes a listening socket readable again. Tokio offers that wait only for streams.
         let socket = std::net::TcpStream::from(socket.try_clone_to_owned()?);
         socket.set_nonblocking(true)?;
-        tokio::net::TcpStream::from_std(socket)?.readable().await
+        let socket = tokio::net::TcpStream::from_std(socket)?;
+        let report = || {
+            arrived();
+            Err(std::io::ErrorKind::WouldBlock.into())
+        };
+        socket.async_io(Interest::READABLE, report).await
     }
 
     /// Registers the listener with the current runtime. For a Unix socket, also returns the guard of its file.

@@ -12,8 +12,7 @@ use ferrite_supervisor::Supervisor;
 use ferrite_supervisor::callers::{self, CONFIRM_PATH, confirmation};
 use ferrite_supervisor::questions::{EMPTY_HEADER, STATEMENT_PATH};
 use ferrite_tls::TlsInfo;
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
+use futures_util::future::join_all;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -62,7 +61,7 @@ pub fn bind_all(
 pub async fn answer_while_starting(ports: &[PeerEndpoint], supervisor: &Supervisor) -> Infallible {
     tokio::select! {
         () = supervisor.until_stated() => {}
-        never = note_queued_call(ports, supervisor) => match never {},
+        never = watch_accept_queues(ports, supervisor) => match never {},
     }
     let mut listening = JoinSet::new();
     for port in ports {
@@ -90,14 +89,16 @@ pub async fn answer_while_starting(ports: &[PeerEndpoint], supervisor: &Supervis
     std::future::pending().await
 }
 
-/// Tells the supervisor when the first connection waits in an accept queue.
-async fn note_queued_call(ports: &[PeerEndpoint], supervisor: &Supervisor) -> Infallible {
-    let mut waits: FuturesUnordered<_> = (ports.iter())
-        .map(|port| port.listener.until_connection_waits())
-        .collect();
-    // After an error, the member starts as if it had been called.
-    waits.next().await;
-    supervisor.note_queued_call();
+/// Tells the supervisor whenever a connection arrives in an accept queue.
+async fn watch_accept_queues(ports: &[PeerEndpoint], supervisor: &Supervisor) -> Infallible {
+    let arrived = || supervisor.note_queued_connection();
+    // If a queue cannot be watched, the member's call of its own URLs ends by its timeout.
+    join_all(
+        ports
+            .iter()
+            .map(|it| it.listener.watch_accept_queue(arrived)),
+    )
+    .await;
     std::future::pending().await
 }
 

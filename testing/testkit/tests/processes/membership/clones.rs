@@ -1,5 +1,6 @@
 //! A clone that finds the real member at its own peer URL does not disturb the cluster.
 
+use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Instant;
@@ -13,6 +14,7 @@ use super::by_join_beside_copies::copy;
 use crate::beside_others;
 
 const STREAM_LOST: &str = "lost TCP streaming connection";
+const DATABASE_LOCKED: &str = "db file is flocked by another process";
 const READY: &str = "ready to serve client requests";
 const CLONE_WAITS: &str = "Do not remove its ID from the cluster";
 
@@ -47,6 +49,10 @@ async fn copy_first_member(cluster: &Cluster, machine: &Member) {
     real.start();
     // The log of the clone lacks these writes.
     write(cluster, &[0, 1, 2]).await;
+}
+
+fn address_of(url: &str) -> &str {
+    url.trim_start_matches("http://")
 }
 
 fn join_flag(cluster: &Cluster) -> String {
@@ -108,6 +114,23 @@ async fn a_clone_of_a_member_that_runs_etcd_waits() {
     assert_clone_stays_out(&cluster, &[]).await;
 }
 
+/// The peers call a clone that has the address of a dead member, for example.
+#[tokio::test]
+async fn a_clone_waits_although_a_connection_has_arrived_before_its_call() {
+    let _shared = beside_others().await;
+    let (cluster, others) = (steady_machines(3).start().await, machines(1).build());
+    let (real, clone) = (cluster.member(0), others.member(0));
+    copy_first_member(&cluster, clone).await;
+    let database = File::open(clone.data_dir().join("member/snap/db")).expect("a database");
+    database.lock().expect("the database is locked");
+    let listening = new_url();
+    start_clone(clone, real, &[&format!("--listen-peer-urls={listening}")]);
+    clone.await_log(DATABASE_LOCKED).await;
+    let _queued = TcpStream::connect(address_of(&listening)).expect("the port of the clone");
+    drop(database);
+    clone.await_log(CLONE_WAITS).await;
+}
+
 #[tokio::test]
 async fn a_clone_starts_once_its_listed_url_leads_to_it() {
     let _shared = beside_others().await;
@@ -119,10 +142,9 @@ async fn a_clone_starts_once_its_listed_url_leads_to_it() {
     clone.await_log(CLONE_WAITS).await;
 
     real.kill9();
-    let address_of = |url: &str| url.trim_start_matches("http://").to_owned();
     let proxy = tokio::net::TcpListener::bind(address_of(real.peer_url())).await;
     let proxy = proxy.expect("the port of the real member");
-    let target = address_of(&listening);
+    let target = address_of(&listening).to_owned();
     tokio::spawn(async move {
         while let Ok((mut incoming, _)) = proxy.accept().await {
             if let Ok(mut outgoing) = tokio::net::TcpStream::connect(&target).await {
@@ -154,7 +176,7 @@ async fn a_process_that_waits_for_the_directory_of_its_predecessor_is_no_clone()
     let (old, new) = (cluster.member(0), others.member(0));
     let directory = format!("--data-dir={}", old.data_dir().display());
     start_clone(new, old, &[&join_flag(&cluster), &directory]);
-    new.await_log("db file is flocked by another process").await;
+    new.await_log(DATABASE_LOCKED).await;
     // The peer URL never leads to the new process, like that of a proxy which waits until the member is ready.
     old.terminate().await;
     new.await_log(READY).await;
@@ -194,7 +216,7 @@ async fn a_member_whose_own_url_never_answers_starts() {
     let member = cluster.member(0);
     write(&cluster, &[0]).await;
     member.kill9();
-    let address = member.peer_url().trim_start_matches("http://");
+    let address = address_of(member.peer_url());
     let _silent = TcpListener::bind(address).expect("the port of the member");
     member.start_once_with(&[format!("--listen-peer-urls={}", new_url())]);
     write(&cluster, &[0]).await;
@@ -209,7 +231,7 @@ async fn a_member_with_static_flags_answers_a_request_that_arrives_during_its_re
     write(&cluster, &[0]).await;
     member.kill9();
     member.start();
-    let address = member.peer_url().trim_start_matches("http://");
+    let address = address_of(member.peer_url());
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut socket = loop {
         match TcpStream::connect(address) {
