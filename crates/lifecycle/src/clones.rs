@@ -12,7 +12,7 @@
 
 use ferrite_membership::Cluster;
 
-use crate::answer::{Answer, Answers, Running};
+use crate::answer::{Answer, Answers};
 use crate::directory::Identity;
 use crate::succession::real_urls;
 
@@ -27,28 +27,24 @@ pub(crate) fn listed_urls(own: Identity, cluster: &Cluster) -> Vec<String> {
 /// Returns the URL at which another process takes part in raft with the IDs and the origin of `own`. `run` is the random number that
 /// identifies this process. `answers` come from this process's peer URLs, and `before` is the result of its last attempt to start.
 ///
-/// That result holds until this process itself, or a member with other IDs, answers there. A silent real member may only be restarting,
-/// and the log of its clone lacks what it has acknowledged.
+/// That result holds until this process itself answers. The real member may only be restarting, and the log of its clone lacks what it
+/// has acknowledged. If a restored or recovered member answers instead, the clone could give the replaced cluster a quorum again.
 pub(crate) fn real_member_at(
     own: Identity,
     run: u64,
     answers: &Answers,
-    before: Option<&String>,
+    before: Option<String>,
 ) -> Option<String> {
-    let has_own_id = |url: &String, running: &Running| match running.role() {
-        Some(role) => role.id == own.member_id,
-        // etcd does not state its ID, but its member list says which ID belongs to the URL.
-        None => listed_urls(own, &running.cluster).contains(url),
+    // A process that is only starting may be a waiting clone, to which one of the real member's URLs leads.
+    // etcd does not state its ID. Its member list is no substitute, because members may have exchanged their addresses.
+    let runs_as_own = |answer: &Answer| {
+        let role = answer.running().and_then(|it| it.role());
+        role.is_some_and(|it| it.id == own.member_id) && !answer.contradicts(own)
     };
-    let found = answers.iter().find(|(url, answer)| match answer {
-        Answer::Starting(it) if it.run == run => false,
-        _ => match answer.running() {
-            Some(running) => has_own_id(url, running) && !answer.contradicts(own),
-            // A process that is only starting may be a waiting clone, to which one of the real member's URLs leads.
-            None => before == Some(url),
-        },
-    });
-    found.map(|(url, _)| url.clone())
+    let leads_here =
+        |url: &String| matches!(answers.get(url), Some(Answer::Starting(it)) if it.run == run);
+    let other = answers.iter().find(|(_, it)| runs_as_own(it));
+    (other.map(|(url, _)| url.clone())).or(before.filter(|url| !leads_here(url)))
 }
 
 #[cfg(test)]
@@ -57,7 +53,7 @@ mod tests {
     use ferrite_proto::MemberId;
 
     use super::*;
-    use crate::answer::{Program, Role, Starting};
+    use crate::answer::{Program, Role, Running, Starting};
     use crate::history::History;
 
     const URL: &str = "http://a:2380";
@@ -114,40 +110,27 @@ mod tests {
         running(cluster(cluster_id, &[URL]), Program::Ferrite(role))
     }
 
-    fn etcd(cluster_id: u64, urls: &[&str]) -> Answers {
-        running(cluster(cluster_id, urls), Program::Etcd(None))
-    }
-
     /// Whether a process waits after these answers: first if it has not waited before, and then if it has.
     fn waits(answers: &Answers) -> [bool; 2] {
-        [None, Some(&URL.to_owned())]
+        [None, Some(URL.to_owned())]
             .map(|before| real_member_at(OWN, OWN_RUN, answers, before).is_some())
     }
 
     #[test]
     fn a_running_process_with_the_same_ids_begins_the_wait() {
-        for answers in [ferrite(1, 1), etcd(1, &[URL, "http://b:2380"])] {
-            assert_eq!(waits(&answers), [true, true]);
-        }
+        assert_eq!(waits(&ferrite(1, 1)), [true, true]);
     }
 
     #[test]
-    fn silence_and_another_starting_process_change_nothing() {
-        for answers in [silent(), starting(11)] {
+    fn the_own_answer_ends_the_wait() {
+        assert_eq!(waits(&starting(OWN_RUN)), [false, false]);
+    }
+
+    #[test]
+    fn no_other_answer_begins_or_ends_the_wait() {
+        let etcd = running(cluster(1, &[URL, "http://b:2380"]), Program::Etcd(None));
+        for answers in [silent(), starting(11), ferrite(1, 2), ferrite(2, 1), etcd] {
             assert_eq!(waits(&answers), [false, true]);
-        }
-    }
-
-    #[test]
-    fn the_own_answer_or_a_member_with_other_ids_ends_the_wait() {
-        for answers in [
-            starting(OWN_RUN),
-            ferrite(1, 2),
-            ferrite(2, 1),
-            etcd(1, &["http://b:2380", URL]),
-            etcd(2, &[URL, "http://b:2380"]),
-        ] {
-            assert_eq!(waits(&answers), [false, false]);
         }
     }
 

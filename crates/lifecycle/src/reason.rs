@@ -103,7 +103,7 @@ impl Reason {
             ),
             Reason::Clone(_) => (
                 State::Move,
-                "Stop this process. Do not remove its ID from the cluster, because that is the ID of the real member. If this is the real member, see docs/recover/copies.md before you stop any process",
+                "Stop this process. Do not remove its ID from the cluster, because that is the ID of the real member. If this is the real member, stop the other process, and restart this one; see docs/recover/copies.md",
             ),
             Reason::FewRestored => (
                 State::History,

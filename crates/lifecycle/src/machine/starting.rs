@@ -119,7 +119,7 @@ impl Machine {
     pub fn called_itself(&mut self, own: Identity, answers: &Answers) -> Option<Wait> {
         self.require(Phase::Starting);
         let before = self.start.cloned.take().map(|(_, url)| url);
-        let url = real_member_at(own, self.settings.run, answers, before.as_ref())?;
+        let url = real_member_at(own, self.settings.run, answers, before)?;
         self.needs_others(Some(own));
         self.start.cloned = Some((own, url.clone()));
         Some(Reason::Clone(url).wait())

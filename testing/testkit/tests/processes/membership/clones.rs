@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Instant;
 
-use ferrite_testkit::ServerKind::{Etcd, Ferrite};
+use ferrite_testkit::ServerKind::Ferrite;
 use ferrite_testkit::{Cluster, Member, Ports, WAIT_TIMEOUT, put_until_accepted};
 use tokio::io::copy_bidirectional;
 
@@ -107,13 +107,6 @@ async fn a_clone_with_static_flags_waits_whichever_url_it_advertises() {
     assert_clone_stays_out(&cluster, &[&advertised, &listed]).await;
 }
 
-#[tokio::test]
-async fn a_clone_of_a_member_that_runs_etcd_waits() {
-    let _shared = beside_others().await;
-    let cluster = steady_machines(3).kinds(&[Etcd; 3]).start().await;
-    assert_clone_stays_out(&cluster, &[]).await;
-}
-
 /// The peers call a clone that has the address of a dead member, for example.
 #[tokio::test]
 async fn a_clone_waits_although_a_connection_has_arrived_before_its_call() {
@@ -202,9 +195,9 @@ async fn a_clone_can_be_forced_into_a_cluster_of_its_own() {
 }
 
 #[tokio::test]
-async fn a_clone_of_a_member_that_runs_etcd_can_be_forced_into_a_cluster_of_its_own() {
+async fn a_clone_with_static_flags_can_be_forced_into_a_cluster_of_its_own() {
     let _shared = beside_others().await;
-    let cluster = steady_machines(3).kinds(&[Etcd; 3]).start().await;
+    let cluster = steady_machines(3).start().await;
     assert_forced_clone_serves_alone(&cluster, &[]).await;
 }
 
