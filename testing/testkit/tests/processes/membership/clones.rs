@@ -3,10 +3,12 @@
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use ferrite_testkit::ServerKind::Ferrite;
-use ferrite_testkit::{Cluster, Member, Ports, WAIT_TIMEOUT, put_until_accepted};
+use ferrite_testkit::{Cluster, Member, Ports, WAIT_TIMEOUT, put_until_accepted, wait_until};
 use tokio::io::copy_bidirectional;
 
 use super::by_join::{machines, new_url, start, steady_machines, three_voters, vote};
@@ -16,6 +18,7 @@ use crate::beside_others;
 const STREAM_LOST: &str = "lost TCP streaming connection";
 const DATABASE_LOCKED: &str = "db file is flocked by another process";
 const READY: &str = "ready to serve client requests";
+const SERVES_PEERS: &str = "serving peer traffic";
 const CLONE_WAITS: &str = "Do not remove its ID from the cluster";
 
 /// Starts a copy of `real` that has all its flags, except the addresses on which it listens.
@@ -53,6 +56,23 @@ async fn copy_first_member(cluster: &Cluster, machine: &Member) {
 
 fn address_of(url: &str) -> &str {
     url.trim_start_matches("http://")
+}
+
+/// Forwards the connections that arrive at one URL to another. Returns their counter.
+async fn forward(from: &str, to: &str) -> Arc<AtomicUsize> {
+    let proxy = tokio::net::TcpListener::bind(address_of(from)).await;
+    let (proxy, target) = (proxy.expect("a free port"), address_of(to).to_owned());
+    let connections = Arc::new(AtomicUsize::new(0));
+    let counter = connections.clone();
+    tokio::spawn(async move {
+        while let Ok((mut incoming, _)) = proxy.accept().await {
+            counter.fetch_add(1, Ordering::Relaxed);
+            if let Ok(mut outgoing) = tokio::net::TcpStream::connect(&target).await {
+                tokio::spawn(async move { copy_bidirectional(&mut incoming, &mut outgoing).await });
+            }
+        }
+    });
+    connections
 }
 
 fn join_flag(cluster: &Cluster) -> String {
@@ -135,17 +155,34 @@ async fn a_clone_starts_once_its_listed_url_leads_to_it() {
     clone.await_log(CLONE_WAITS).await;
 
     real.kill9();
-    let proxy = tokio::net::TcpListener::bind(address_of(real.peer_url())).await;
-    let proxy = proxy.expect("the port of the real member");
-    let target = address_of(&listening).to_owned();
-    tokio::spawn(async move {
-        while let Ok((mut incoming, _)) = proxy.accept().await {
-            if let Ok(mut outgoing) = tokio::net::TcpStream::connect(&target).await {
-                tokio::spawn(async move { copy_bidirectional(&mut incoming, &mut outgoing).await });
-            }
-        }
-    });
-    clone.await_log("serving peer traffic").await;
+    forward(real.peer_url(), &listening).await;
+    clone.await_log(SERVES_PEERS).await;
+}
+
+/// A clone that started would give the replaced cluster a quorum, together with one old member.
+#[tokio::test]
+async fn a_clone_keeps_waiting_after_a_recovery_of_the_real_member() {
+    let _shared = beside_others().await;
+    let (cluster, others) = (steady_machines(3).start().await, machines(1).build());
+    let (real, clone) = (cluster.member(0), others.member(0));
+    copy_first_member(&cluster, clone).await;
+    start_clone(clone, real, &[]);
+    clone.await_log(CLONE_WAITS).await;
+
+    cluster.members().iter().for_each(Member::kill9);
+    let listening = new_url();
+    real.start_once_with(&[
+        format!("--listen-peer-urls={listening}"),
+        "--force-new-cluster".to_owned(),
+    ]);
+    write(&cluster, &[0]).await;
+    // Only the clone calls this URL, and only while it waits.
+    let calls = forward(real.peer_url(), &listening).await;
+    wait_until("the clone calls five times", || async {
+        assert!(!clone.log_contains(SERVES_PEERS), "{}", clone.log());
+        calls.load(Ordering::Relaxed) >= 5
+    })
+    .await;
 }
 
 #[tokio::test]
