@@ -25,7 +25,7 @@ async def follow(client: aetcd.Client) -> None:
                     keys[event.kv.key] = event.kv.value
                 next_revision = event.kv.mod_revision + 1
                 show("changed", keys)
-        except (aetcd.ConnectionFailedError, aetcd.WatchTimeoutError):
+        except aetcd.ConnectionFailedError, aetcd.WatchTimeoutError:
             await asyncio.sleep(1)
 
 

@@ -22,7 +22,9 @@ async def list_prefix(client: aetcd.Client) -> None:
 
 async def count(client: aetcd.Client) -> None:
     """Lets ten tasks raise one counter at once."""
-    await asyncio.gather(*(increment(client, b"tour/counter") for _ in range(10)))
+    async with asyncio.TaskGroup() as tasks:
+        for _ in range(10):
+            tasks.create_task(increment(client, b"tour/counter"))
     got = await client.get(b"tour/counter")
     print("counter:", got.value.decode())
 

@@ -41,7 +41,7 @@ def ask(what):
 
 
 def expect(found, wanted):
-    assert found == wanted, "found {!r} instead of {!r}".format(found, wanted)
+    assert found == wanted, f"found {found!r} instead of {wanted!r}"
 
 
 class Deadline:
@@ -52,7 +52,7 @@ class Deadline:
         self.end = time.monotonic() + PATIENCE
 
     def check(self, last=None):
-        assert time.monotonic() < self.end, "not in time: {} ({!r})".format(self.what, last)
+        assert time.monotonic() < self.end, f"not in time: {self.what} ({last!r})"
 
 
 def snapshot_file(name):

@@ -61,7 +61,7 @@ async def refused(call, error_type, text):
     except error_type as error:
         assert text in str(error), repr(error)
     else:
-        raise AssertionError("not refused with {}".format(text))
+        raise AssertionError(f"not refused with {text}")
 
 
 async def kv():
@@ -247,7 +247,7 @@ async def failover():
                 call = client.put(b"failover/k", b"after the kill")
                 await asyncio.wait_for(call, 2)
                 return client
-            except (exceptions.ClientError, rpc.AioRpcError, asyncio.TimeoutError):
+            except (TimeoutError, exceptions.ClientError, rpc.AioRpcError):
                 pass
         return None
 

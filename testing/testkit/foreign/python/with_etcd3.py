@@ -200,8 +200,8 @@ def defragment():
     for index in range(len(endpoints())):
         client = connect(index)
         client.defragment()
-        client.put("defragment/{}".format(index), "v")
-        expect(client.get("defragment/{}".format(index))[0], b"v")
+        client.put(f"defragment/{index}", "v")
+        expect(client.get(f"defragment/{index}")[0], b"v")
 
 
 def compaction():
@@ -345,7 +345,7 @@ def refused(call, code):
     except grpc.RpcError as error:
         expect(error.code(), code)
     else:
-        raise AssertionError("not refused with {}".format(code))
+        raise AssertionError(f"not refused with {code}")
 
 
 for area in AREAS:

@@ -53,7 +53,7 @@ def refused(words, text, **options):
     except Failed as error:
         assert text in str(error), error
     else:
-        raise AssertionError("not refused with {}: {}".format(text, words))
+        raise AssertionError(f"not refused with {text}: {words}")
 
 
 def eventually(what, probe):
@@ -132,7 +132,7 @@ def watch():
     first = revision("watch/k")
     ctl("put", "watch/k", "2")
     ctl("del", "watch/k")
-    with Running("watch", "watch/k", "--rev={}".format(first), "--prev-kv") as old:
+    with Running("watch", "watch/k", f"--rev={first}", "--prev-kv") as old:
         put = ["PUT", "watch/k", "1", "PUT", "watch/k", "1", "watch/k", "2"]
         expect(old.next(8), put)
         expect(old.next(5), ["DELETE", "watch/k", "2", "watch/k", ""])
@@ -146,27 +146,27 @@ def lease():
     def grant(seconds):
         # lease 694d... granted with TTL(60s)
         words = ctl("lease", "grant", str(seconds)).split()
-        expect(words[2:], ["granted", "with", "TTL({}s)".format(seconds)])
+        expect(words[2:], ["granted", "with", f"TTL({seconds}s)"])
         return words[1]
 
     kept, short = grant(60), grant(4)
     with Running("lease", "keep-alive", short) as keeper:
         ctl("put", "lease/kept", "v", "--lease=" + kept)
         ctl("put", "lease/short", "v", "--lease=" + short)
-        kept_alive = "lease {} keepalived with TTL(4)".format(short)
+        kept_alive = f"lease {short} keepalived with TTL(4)"
         began = time.monotonic()
         while time.monotonic() < began + 5:
             expect(keeper.next(1), [kept_alive])
         expect(lines("get", "lease/short", "--print-value-only"), ["v"])
         keeper.stop()
     eventually("the lease expires", lambda: ctl("get", "lease/short") == "")
-    expect(lines("lease", "timetolive", short), ["lease {} already expired".format(short)])
+    expect(lines("lease", "timetolive", short), [f"lease {short} already expired"])
     [left] = lines("lease", "timetolive", kept, "--keys")
-    assert left.startswith("lease {} granted with TTL(60s), remaining(".format(kept)), left
+    assert left.startswith(f"lease {kept} granted with TTL(60s), remaining("), left
     assert left.endswith("attached keys([lease/kept])"), left
     assert kept in lines("lease", "list"), kept
-    expect(lines("lease", "keep-alive", "--once", kept), ["lease {} keepalived with TTL(60)".format(kept)])
-    expect(lines("lease", "revoke", kept), ["lease {} revoked".format(kept)])
+    expect(lines("lease", "keep-alive", "--once", kept), [f"lease {kept} keepalived with TTL(60)"])
+    expect(lines("lease", "revoke", kept), [f"lease {kept} revoked"])
     expect(ctl("get", "lease/kept"), "")
     refused(["lease", "revoke", kept], "etcdserver: requested lease not found")
 
@@ -221,8 +221,8 @@ def each_member(at):
         status = [one["Status"] for one in answer("endpoint", "status", at=at)]
         leader = status[0]["leader"]
         other = next(id for id in (one["header"]["member_id"] for one in status) if id != leader)
-        words = ctl("move-leader", "{:x}".format(other), at=at)
-        return words.startswith("Leadership transferred from {:x} to {:x}".format(leader, other))
+        words = ctl("move-leader", f"{other:x}", at=at)
+        return words.startswith(f"Leadership transferred from {leader:x} to {other:x}")
 
     eventually("leadership moves", moved)
 
@@ -253,12 +253,12 @@ def compaction():
     for n in range(5):
         ctl("put", "compaction/k", str(n))
         revisions.append(revision("compaction/k"))
-    expect(lines("compaction", str(revisions[3]), "--physical"), ["compacted revision {}".format(revisions[3])])
+    expect(lines("compaction", str(revisions[3]), "--physical"), [f"compacted revision {revisions[3]}"])
     compacted = "etcdserver: mvcc: required revision has been compacted"
-    refused(["get", "compaction/k", "--rev={}".format(revisions[0])], compacted)
+    refused(["get", "compaction/k", f"--rev={revisions[0]}"], compacted)
     refused(["compaction", str(revisions[0])], compacted)
-    refused(["watch", "compaction/k", "--rev={}".format(revisions[0])], "watch was canceled")
-    with Running("watch", "compaction/k", "--rev={}".format(revisions[3])) as left:
+    refused(["watch", "compaction/k", f"--rev={revisions[0]}"], "watch was canceled")
+    with Running("watch", "compaction/k", f"--rev={revisions[3]}") as left:
         expect(left.next(6), ["PUT", "compaction/k", "3", "PUT", "compaction/k", "4"])
 
 
@@ -282,7 +282,7 @@ def failover():
         eventually(
             "every watch goes on", lambda: all("after the kill" in watch.seen for watch in watches)
         )
-        kept = "lease {} keepalived with TTL(30)".format(granted)
+        kept = f"lease {granted} keepalived with TTL(30)"
         eventually("the lease goes on", lambda: lines("lease", "keep-alive", "--once", granted) == [kept])
         expect(lines("get", "failover/leased", "--print-value-only"), ["v"])
     finally:
@@ -328,7 +328,7 @@ def members():
             update = ["member", "update", id, "--peer-urls=" + new]
             eventually("its URL changes", lambda: at(new) or (ctl(*update) and None))
         [line] = [line for line in lines("member", "list") if line.startswith(id)]
-        expect(line, "{}, unstarted, , {}, , {}".format(id, url, str(bool(learner)).lower()))
+        expect(line, f"{id}, unstarted, , {url}, , {str(bool(learner)).lower()}")
         eventually("it is removed", lambda: not at(url) or (ctl("member", "remove", id) and None))
         expect(len(answer("member", "list")["members"]), 3)
     refused(["member", "remove", "1"], "etcdserver: member not found")
