@@ -49,7 +49,7 @@ public final class JetcdClient {
     void run(Client client) throws Exception;
   }
 
-  public static void main(String[] arguments) throws Exception {
+  static void main(String[] arguments) throws Exception {
     Map<String, String> flags = new HashMap<>();
     for (String argument : arguments) {
       String[] parts = argument.split("=", 2);
@@ -116,7 +116,7 @@ public final class JetcdClient {
       ByteSequence value = value(size);
       await(kv.put(key, value));
       GetResponse got = await(kv.get(key));
-      check(got.getKvs().get(0).getValue().equals(value), size + " bytes are read back as others");
+      check(got.getKvs().getFirst().getValue().equals(value), size + " bytes are read back as others");
       check(await(kv.delete(key)).getDeleted() == 1, size + " bytes are not deleted");
     }
   }
@@ -142,7 +142,7 @@ public final class JetcdClient {
     CountDownLatch events = new CountDownLatch(SIZES.length);
     AtomicReference<Throwable> failed = new AtomicReference<>();
     long before = await(client.getKVClient().get(key)).getHeader().getRevision();
-    try (Watch.Watcher watcher = watch(client, key, before + 1, events, failed)) {
+    try (Watch.Watcher _ = watch(client, key, before + 1, events, failed)) {
       for (int size : SIZES) {
         await(client.getKVClient().put(key, value(size)));
       }
@@ -193,7 +193,7 @@ public final class JetcdClient {
         gets.add(kv.get(key));
       }
       for (CompletableFuture<GetResponse> get : gets) {
-        check(await(get).getKvs().get(0).getValue().size() == value.size(), "bytes are missing");
+        check(await(get).getKvs().getFirst().getValue().size() == value.size(), "bytes are missing");
       }
     }
   }
@@ -214,7 +214,7 @@ public final class JetcdClient {
     }
     CountDownLatch events = new CountDownLatch(count);
     AtomicReference<Throwable> failed = new AtomicReference<>();
-    try (Watch.Watcher watcher = watch(client, key, before + 1, events, failed)) {
+    try (Watch.Watcher _ = watch(client, key, before + 1, events, failed)) {
       awaitEvents(events, failed);
     }
   }
@@ -230,7 +230,7 @@ public final class JetcdClient {
         .watch(
             key,
             WatchOption.builder().withRevision(revision).build(),
-            Watch.listener(response -> response.getEvents().forEach(event -> events.countDown()), failed::set));
+            Watch.listener(response -> response.getEvents().forEach(_ -> events.countDown()), failed::set));
   }
 
   private static void awaitEvents(CountDownLatch events, AtomicReference<Throwable> failed)
