@@ -64,6 +64,7 @@ pub(crate) fn python(library: &str, dir: &Path) -> Result<()> {
     if std::fs::read_to_string(&installed).is_ok_and(|text| text == wanted) && imports(&target) {
         return Ok(());
     }
+    setup::python()?;
     setup::pip()?;
     if target.exists() {
         std::fs::remove_dir_all(&target).map_err(Error::io(target.display()))?;

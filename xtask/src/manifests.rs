@@ -108,7 +108,8 @@ pub fn validate() -> Result<()> {
     let installed = python(&["-c", "import kubernetes_validate"]).output();
     if !installed.is_ok_and(|output| output.status.success()) {
         say("installing the schemas of Kubernetes into the build folder");
-        match setup::wheel(&root().join("xtask/kubernetes.txt"), &modules) {
+        let list = root().join("xtask/kubernetes.txt");
+        match setup::python().and_then(|()| setup::wheel(&list, &modules)) {
             Err(why) if !in_ci() => {
                 say(&format!("the manifests are not validated: {why}"));
                 return Ok(());

@@ -87,6 +87,8 @@ fn build(module: &str, name: &str, programs: &[&str]) -> Result<PathBuf> {
             .arg("-o")
             .arg(&dir)
             .arg("tool")
+            // etcd's releases are built with Go 1.26 or older. The JSON package of Go 1.27 has other error texts.
+            .env("GOEXPERIMENT", "nojsonv2")
             .current_dir(&source),
     )?;
     // Go names a program after its module's directory.

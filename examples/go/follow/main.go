@@ -67,9 +67,10 @@ func follow(client *clientv3.Client) error {
 }
 
 func show(reason string, keys map[string]string) {
-	line := reason + ":"
+	var line strings.Builder
+	line.WriteString(reason + ":")
 	for _, key := range slices.Sorted(maps.Keys(keys)) {
-		line += fmt.Sprintf(" %s=%s", strings.TrimPrefix(key, prefix), keys[key])
+		line.WriteString(fmt.Sprintf(" %s=%s", strings.TrimPrefix(key, prefix), keys[key]))
 	}
-	fmt.Println(line)
+	fmt.Println(line.String())
 }

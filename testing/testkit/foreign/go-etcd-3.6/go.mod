@@ -2,7 +2,7 @@
 // Libraries outside go.etcd.io have the versions of ../go-etcd, so that Go compiles them once for both.
 module ferrite/testkit/go-etcd-3.6
 
-go 1.26.0
+go 1.27.0
 
 tool go.etcd.io/etcd/server/v3
 

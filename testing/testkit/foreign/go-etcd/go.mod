@@ -1,7 +1,7 @@
 // The programs of etcd that the tests compare Ferrite with. Test-only; `cargo xtask oracle` builds them.
 module ferrite/testkit/go-etcd
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3
