@@ -10,7 +10,7 @@ permissions:
 
 env:
   # The lints and the counts of instructions depend on the compiler.
-  RUSTUP_TOOLCHAIN: "1.95.0"
+  RUSTUP_TOOLCHAIN: "1.100.1"
 
 jobs:
   long:
@@ -26,23 +26,22 @@ jobs:
       CARGO_PROFILE_DEV_DEBUG: "0"
     steps:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The tests of upgrades build older commits.
           fetch-depth: 0
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v6
         with:
-          # Of all modules, this one needs the newest Go.
-          go-version-file: testing/testkit/foreign/suites/go.mod
-      - uses: actions/setup-python@v5
+          go-version: "1.27"
+      - uses: actions/setup-python@v7
         with:
-          python-version: "3.11"
-      - uses: mamba-org/setup-micromamba@v2
+          python-version-file: .python-version
+      - uses: mamba-org/setup-micromamba@v3
       # Each run chooses new seeds, and prints them.
       - run: sudo --preserve-env env "PATH=$PATH" cargo xtask test --long ${{ matrix.tests }}
         # A run that hangs leaves time for the next step.
         timeout-minutes: 335
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: failure()
         with:
           name: long-${{ strategy.job-index }}
@@ -57,13 +56,13 @@ jobs:
     timeout-minutes: 350
     steps:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v6
         with:
-          go-version-file: testing/testkit/foreign/suites/go.mod
-      - uses: mamba-org/setup-micromamba@v2
+          go-version: "1.27"
+      - uses: mamba-org/setup-micromamba@v3
       - run: |
           cargo xtask node-tools
           cargo xtask test --all helm::
@@ -79,5 +78,5 @@ jobs:
         runner: [ubuntu-24.04-arm, macos-15]
     steps:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: cargo xtask test

@@ -9,7 +9,7 @@ permissions:
 
 env:
   # The lints and the counts of instructions depend on the compiler.
-  RUSTUP_TOOLCHAIN: "1.95.0"
+  RUSTUP_TOOLCHAIN: "1.100.1"
 
 jobs:
   test:
@@ -30,10 +30,10 @@ jobs:
       GH_TOKEN: ${{ github.token }}
     steps:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       # This version of the action installs cosign 3, with which docs/start/verify.md checks the signatures.
       - uses: sigstore/cosign-installer@v4.1.0
       - name: Install the tools for arm64
@@ -48,7 +48,7 @@ jobs:
       - name: Sign the checksums of the files
         working-directory: target/release-files
         run: cosign sign-blob --yes --bundle SHA256SUMS.sigstore.json SHA256SUMS
-      - uses: actions/attest-build-provenance@v3
+      - uses: actions/attest-build-provenance@v4
         with:
           subject-checksums: target/release-files/SHA256SUMS
       - name: Publish and sign the images
@@ -68,7 +68,7 @@ jobs:
           digest=$(docker buildx imagetools inspect "$IMAGE:$version" --format '{{json .Manifest}}' | jq -er .digest)
           cosign sign --yes --recursive "$IMAGE@$digest"
           echo "digest=$digest" >> "$GITHUB_OUTPUT"
-      - uses: actions/attest-build-provenance@v3
+      - uses: actions/attest-build-provenance@v4
         with:
           subject-name: ${{ env.IMAGE }}
           subject-digest: ${{ steps.images.outputs.digest }}

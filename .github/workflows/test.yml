@@ -12,7 +12,7 @@ permissions:
 
 env:
   # The lints and the counts of instructions depend on the compiler.
-  RUSTUP_TOOLCHAIN: "1.95.0"
+  RUSTUP_TOOLCHAIN: "1.100.1"
 
 jobs:
   linux:
@@ -20,17 +20,29 @@ jobs:
     timeout-minutes: 90
     steps:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The tests of upgrades build an older commit.
           fetch-depth: 0
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v6
         with:
-          go-version-file: examples/go/go.mod
-      - uses: actions/setup-python@v5
+          go-version: "1.27"
+      - uses: actions/setup-python@v7
         with:
-          python-version: "3.11"
-      - uses: mamba-org/setup-micromamba@v2
+          python-version-file: .python-version
+      - uses: actions/setup-java@v6
+        with:
+          distribution: temurin
+          java-version: "25"
+      - name: Install Maven with the older one of the runner
+        env:
+          VERSION: "3.10.3"
+        run: |
+          mvn --quiet --batch-mode dependency:copy -DoutputDirectory="$RUNNER_TEMP" \
+            -Dartifact="org.apache.maven:apache-maven:$VERSION:tar.gz:bin"
+          tar -xzf "$RUNNER_TEMP/apache-maven-$VERSION-bin.tar.gz" -C "$RUNNER_TEMP"
+          echo "$RUNNER_TEMP/apache-maven-$VERSION/bin" >> "$GITHUB_PATH"
+      - uses: mamba-org/setup-micromamba@v3
       - name: Download the test scripts of etcd's raft
         working-directory: testing/testkit/foreign/go-etcd
         run: |
@@ -48,6 +60,6 @@ jobs:
         system: [arm64, macos]
     steps:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      - uses: actions/checkout@v4
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/checkout@v7
+      - uses: mamba-org/setup-micromamba@v3
       - run: sudo --preserve-env env "PATH=$PATH" cargo xtask cross ${{ matrix.system }}
