@@ -70,7 +70,7 @@ func show(reason string, keys map[string]string) {
 	var line strings.Builder
 	line.WriteString(reason + ":")
 	for _, key := range slices.Sorted(maps.Keys(keys)) {
-		line.WriteString(fmt.Sprintf(" %s=%s", strings.TrimPrefix(key, prefix), keys[key]))
+		fmt.Fprintf(&line, " %s=%s", strings.TrimPrefix(key, prefix), keys[key])
 	}
 	fmt.Println(line.String())
 }
