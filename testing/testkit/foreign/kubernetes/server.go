@@ -69,7 +69,7 @@ func startServer(ctx context.Context, etcd storagebackend.TransportConfig, watch
 		GenericConfig: generic,
 		ExtraConfig: apiserver.ExtraConfig{
 			CRDRESTOptionsGetter: options.NewCRDRESTOptionsGetter(
-				*recommended.Etcd, generic.ResourceTransformers, generic.StorageObjectCountTracker),
+				*recommended.Etcd, generic.ResourceTransformers, generic.StorageCompressionRules, generic.StorageObjectCountTracker),
 		},
 	}
 	server, err := config.Complete().New(genericapiserver.NewEmptyDelegate())

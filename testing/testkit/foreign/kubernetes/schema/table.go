@@ -33,10 +33,12 @@ type table struct {
 	lines    []string
 	names    map[string]string
 	variants map[string]int
+	// types has the name of each type. It is empty while the fields are added, unless they contain the type itself.
+	types map[reflect.Type]string
 }
 
 func writeTable(out io.Writer) error {
-	t := table{names: map[string]string{}, variants: map[string]int{}}
+	t := table{names: map[string]string{}, variants: map[string]int{}, types: map[reflect.Type]string{}}
 	for _, k := range kinds() {
 		message := t.message(k.goType)
 		t.lines = append(t.lines, fmt.Sprintf("%s/%s %s", k.name.GroupVersion(), k.name.Kind, message))
@@ -51,8 +53,15 @@ func apiVersion() string {
 	return info.Deps[at].Version
 }
 
-// message adds a struct after the types of its fields, and returns its name in the table.
+// message adds a struct and the types of its fields, and returns its name in the table.
 func (t *table) message(goType reflect.Type) string {
+	if name, known := t.types[goType]; known {
+		if name == "" {
+			t.types[goType] = t.newName(goType)
+		}
+		return t.types[goType]
+	}
+	t.types[goType] = ""
 	words := []string{goType.Name()}
 	for field := range goType.Fields() {
 		if field.Type != reflect.TypeFor[meta.TypeMeta]() {
@@ -61,15 +70,24 @@ func (t *table) message(goType reflect.Type) string {
 	}
 	content := strings.Join(words, " ")
 	if name, known := t.names[content]; known {
+		t.types[goType] = name
 		return name
 	}
-	t.variants[goType.Name()]++
-	if count := t.variants[goType.Name()]; count > 1 {
-		words[0] += fmt.Sprintf(".%d", count)
+	if words[0] = t.types[goType]; words[0] == "" {
+		words[0] = t.newName(goType)
 	}
-	t.names[content] = words[0]
+	t.names[content], t.types[goType] = words[0], words[0]
 	t.lines = append(t.lines, strings.Join(words, " "))
 	return words[0]
+}
+
+// newName returns the name for another version of a type.
+func (t *table) newName(goType reflect.Type) string {
+	t.variants[goType.Name()]++
+	if count := t.variants[goType.Name()]; count > 1 {
+		return fmt.Sprintf("%s.%d", goType.Name(), count)
+	}
+	return goType.Name()
 }
 
 func (t *table) field(owner reflect.Type, field reflect.StructField) string {
