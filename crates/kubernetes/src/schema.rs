@@ -1,7 +1,7 @@
 //! The fields of the built-in kinds, from the generated table `schema.txt`.
 //!
-//! A line of the table is a kind with its message (`apps/v1/Deployment Deployment`), or a message with its fields. A message
-//! comes after those that it contains. A field is `NUMBER:NAME:TYPE`:
+//! A line of the table is a kind with its message (`apps/v1/Deployment Deployment`), or a message with its fields. A kind
+//! comes after its message. Messages may contain each other. A field is `NUMBER:NAME:TYPE`:
 //!
 //! | part | meaning |
 //! |---|---|
@@ -78,17 +78,21 @@ impl Schema {
 
     fn parse(table: &'static str) -> Option<Self> {
         let mut schema = Self::default();
+        let mut messages = Vec::new();
         for line in table.lines().filter(|line| !line.starts_with('#')) {
             let mut words = line.split(' ');
             let name = words.next()?;
             let index = if name.contains('/') {
                 *schema.names.get(words.next()?)?
             } else {
-                let fields = words.map(|word| schema.field(word));
-                schema.messages.push(fields.collect::<Option<_>>()?);
-                schema.messages.len() - 1
+                messages.push(words);
+                messages.len() - 1
             };
             schema.names.insert(name, index);
+        }
+        for words in messages {
+            let fields = words.map(|word| schema.field(word));
+            schema.messages.push(fields.collect::<Option<_>>()?);
         }
         Some(schema)
     }

@@ -87,6 +87,16 @@ fn what_does_not_fit_the_schema_keeps_its_number() {
 }
 
 #[test]
+fn a_field_that_kubernetes_has_retired_keeps_its_name() {
+    let status = field(3, &field(22, &field(1, b"data")));
+    let yaml = masked(&stored("Pod", &status));
+    assert!(
+        yaml.ends_with("  volumeHealth:\n  - name: data\n"),
+        "{yaml}"
+    );
+}
+
+#[test]
 fn damaged_bytes_are_shown() {
     let inside = masked(&stored("Pod", b"\x12\x09cut"));
     assert!(

@@ -38,7 +38,7 @@ type table struct {
 }
 
 func writeTable(out io.Writer) error {
-	t := table{names: map[string]string{}, variants: map[string]int{}, types: map[reflect.Type]string{}}
+	t := table{lines: slices.Clone(retiredMessages), names: map[string]string{}, variants: map[string]int{}, types: map[reflect.Type]string{}}
 	for _, k := range kinds() {
 		message := t.message(k.goType)
 		t.lines = append(t.lines, fmt.Sprintf("%s/%s %s", k.name.GroupVersion(), k.name.Kind, message))
@@ -68,6 +68,7 @@ func (t *table) message(goType reflect.Type) string {
 			words = append(words, t.field(goType, field))
 		}
 	}
+	words = append(words, retiredFields[goType.Name()]...)
 	content := strings.Join(words, " ")
 	if name, known := t.names[content]; known {
 		t.types[goType] = name
