@@ -6,7 +6,7 @@
 # BUILDER   the image that builds the programs (source) or only copies them (prebuilt)
 # BASE      the image that they run on: needs a /bin/sh and glibc
 # BINARIES  source, or prebuilt: copies etcd, etcdctl and etcdutl from target/image
-ARG BUILDER=rust:1-bookworm
+ARG BUILDER=rust:1.100-bookworm
 ARG BASE=debian:bookworm-slim
 
 FROM ${BUILDER} AS build

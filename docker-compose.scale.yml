@@ -23,7 +23,7 @@ services:
     build:
       context: .
       args:
-        BUILDER: ${FERRITE_BUILDER:-rust:1-bookworm}
+        BUILDER: ${FERRITE_BUILDER:-rust:1.100-bookworm}
         BASE: ${FERRITE_BASE:-debian:bookworm-slim}
         BINARIES: ${FERRITE_BINARIES:-source}
     restart: "no"

@@ -6,7 +6,7 @@ x-etcd: &etcd
   build:
     context: .
     args:
-      BUILDER: ${FERRITE_BUILDER:-rust:1-bookworm}
+      BUILDER: ${FERRITE_BUILDER:-rust:1.100-bookworm}
       BASE: ${FERRITE_BASE:-debian:bookworm-slim}
       BINARIES: ${FERRITE_BINARIES:-source}
   restart: "no"

@@ -17,11 +17,19 @@ const BUFFER_BYTES: usize = 256 << 10;
 #[cfg(feature = "encryption")]
 const OTHER_IDENTITIES: [&str; 2] = ["AGE-SECRET-KEY-PQ-1", "AGE-PLUGIN-"];
 
+/// A public key of age.
+#[cfg(feature = "encryption")]
+#[expect(
+    deprecated,
+    reason = "users have X25519 keys, and `age-keygen` makes them"
+)]
+type Recipient = age::x25519::Recipient;
+
 /// The public keys to which files are encrypted. Without a key, files are not encrypted.
 #[derive(Clone, Default)]
 pub struct Recipients {
     #[cfg(feature = "encryption")]
-    keys: Vec<age::x25519::Recipient>,
+    keys: Vec<Recipient>,
 }
 
 /// The keys that decrypt files.
@@ -58,7 +66,7 @@ impl Recipients {
         {
             // The message must not contain the text: it may be a secret of any kind.
             let parse = |(key, number): (&String, usize)| {
-                key.trim().parse().map_err(|reason| {
+                key.trim().to_ascii_lowercase().parse().map_err(|reason| {
                     Error::Key(match Identities::occur_in(key) {
                         true => format!(
                             "key {number} of --encrypt-to is a secret key: give its public key, which `age-keygen -y key.txt` prints"
@@ -134,7 +142,7 @@ impl Identities {
                     continue;
                 }
                 // The message must not contain the line: it may be a damaged secret.
-                keys.push(line.parse().map_err(|reason| {
+                keys.push(upper.parse().map_err(|reason| {
                     Error::Key(format!(
                         "line {} of the identity file is no secret key of age: {reason}",
                         number + 1
@@ -293,5 +301,29 @@ pub fn open(
     {
         let _ = (name, keys);
         Err(unsupported())
+    }
+}
+
+#[cfg(all(test, feature = "encryption"))]
+mod tests {
+    use super::*;
+
+    const SECRET: &str =
+        "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX";
+
+    #[test]
+    fn keys_are_read_in_upper_and_in_lower_case() {
+        let public_key = |secret: &str| {
+            let identities = Identities::parse(secret).expect("a secret key");
+            identities.keys[0].to_public().to_string()
+        };
+        let public = public_key(SECRET);
+        assert_eq!(public_key(&SECRET.to_lowercase()), public);
+        let fingerprint = |key| {
+            Recipients::parse(&[key])
+                .expect("a public key")
+                .fingerprint()
+        };
+        assert_eq!(fingerprint(public.to_uppercase()), fingerprint(public));
     }
 }

@@ -221,7 +221,12 @@ fn free_list(id: u64, header: PageHeader, buf: &[u8]) -> Result<Vec<u64>, Error>
         .ok_or_else(|| {
             Error::damage(id, format!("a free list of {count} pages does not fit it"))
         })?;
-    Ok(entries.chunks_exact(8).map(|c| u64_at(c, 0)).collect())
+    Ok(entries
+        .as_chunks::<8>()
+        .0
+        .iter()
+        .map(|c| u64_at(c, 0))
+        .collect())
 }
 
 fn tree_page(page: Page, id: u64) -> Result<PageContent, Error> {

@@ -383,8 +383,13 @@ pub(crate) fn read_stored_freelist(
         ));
     }
     let raw = read_bytes(file, id * page_size + start as u64, count as usize * 8, id)?;
-    let ids: Vec<u64> = raw.chunks_exact(8).map(|c| u64_at(c, 0)).collect();
-    let ascending = ids.windows(2).all(|w| w[0] < w[1]);
+    let ids: Vec<u64> = raw
+        .as_chunks::<8>()
+        .0
+        .iter()
+        .map(|c| u64_at(c, 0))
+        .collect();
+    let ascending = ids.array_windows().all(|[a, b]| a < b);
     let inside = ids.iter().all(|p| (2..meta.high_water).contains(p));
     if !ascending || !inside {
         return Err(Error::damage(

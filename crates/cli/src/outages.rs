@@ -27,8 +27,8 @@ pub fn longest_gap_before(successes: impl IntoIterator<Item = Instant>, mark: In
     let mut moments: Vec<Instant> = successes.into_iter().filter(|at| *at < mark).collect();
     moments.sort();
     moments
-        .windows(2)
-        .map(|pair| pair[1] - pair[0])
+        .array_windows()
+        .map(|&[earlier, later]| later - earlier)
         .max()
         .unwrap_or_default()
 }

@@ -148,47 +148,58 @@ impl Client {
 
     stub!(
         /// Reads and writes keys.
-        kv, KvClient
+        kv,
+        KvClient
     );
     stub!(
         /// Manages the members.
-        cluster, ClusterClient
+        cluster,
+        ClusterClient
     );
     stub!(
         /// Status, alarms, hashes and snapshots.
-        maintenance, MaintenanceClient
+        maintenance,
+        MaintenanceClient
     );
     stub!(
         /// Manages leases.
-        lease, LeaseClient
+        lease,
+        LeaseClient
     );
     stub!(
         /// Watches keys. Send the create request into the stream before awaiting the call, because a server sends its
         /// headers only with the first response.
-        watch, WatchClient
+        watch,
+        WatchClient
     );
     stub!(
         /// Manages users and roles.
-        auth, AuthClient
+        auth,
+        AuthClient
     );
     stub!(
         /// What fills the database, and who loads a member. Members of etcd answer with [`Code::Unimplemented`].
-        insight, InsightClient
+        insight,
+        InsightClient
     );
     stub!(
         /// Orders for a cluster with `--join`. A call fails with [`Code::Unimplemented`] if no endpoint has the service.
-        lifecycle, LifecycleClient
+        lifecycle,
+        LifecycleClient
     );
     stub!(
         /// gRPC health checks.
-        health, HealthClient
+        health,
+        HealthClient
     );
     stub!(
         /// Locks.
-        lock, LockClient
+        lock,
+        LockClient
     );
     stub!(
         /// Elections.
-        election, ElectionClient
+        election,
+        ElectionClient
     );
 }

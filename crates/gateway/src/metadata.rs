@@ -113,7 +113,7 @@ fn binary(name: &str, value: &[u8]) -> Result<String, RpcStatus> {
         Err(error) => {
             let at = match error {
                 base64::DecodeError::InvalidByte(at, _)
-                | base64::DecodeError::InvalidLastSymbol(at, _) => at,
+                | base64::DecodeError::InvalidLastSymbol { offset: at, .. } => at,
                 _ => value.len(),
             };
             let name = canonical(name);

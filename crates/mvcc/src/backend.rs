@@ -15,7 +15,7 @@ use crate::changes::{self, Change, Changes};
 use crate::error::ReadError;
 use crate::file::{FileView, Visit};
 use crate::schema::{BUCKETS, Bucket};
-use crate::sync::{Arc, RwLock};
+use crate::sync::{Arc, RwLock, unlock_fair};
 
 /// Immutable changes that are being committed to the file.
 #[derive(Default)]
@@ -104,6 +104,7 @@ impl Backend {
         for key in keys {
             shared.live.change(bucket, key, None);
         }
+        unlock_fair(shared);
     }
 
     /// Turns the live changes into a batch to commit. Call this only between log entries.

@@ -17,6 +17,7 @@ use crate::need::Need;
 use crate::schema::{self, Bucket, Revision};
 use crate::spill::{Spill, SpillWriter};
 use crate::store::{Compaction, HashProgress, PendingHash, Phase, Store, Writer};
+use crate::sync::unlock_fair;
 use ferrite_failpoints::failpoint;
 use ferrite_injected_bugs::injected_bug;
 
@@ -278,13 +279,15 @@ impl Store {
         while more && left > 0 {
             let slice = left.min(SLICE);
             left -= slice;
-            let index = &mut self.state.write().index;
+            let mut state = self.state.write();
+            let index = &mut state.index;
             if let Phase::Held(resume) = &mut compaction.phase {
                 let resume = index.sweep(resume.take(), needs, slice);
                 compaction.phase = resume.map_or(Phase::Garbage, |id| Phase::Held(Some(id)));
             } else {
                 more = index.collect(compaction.revision, needs, slice, released.list());
             }
+            unlock_fair(state);
         }
         let enough = max.saturating_mul(RELEASED_BATCHES).min(RELEASED_MAX);
         if !more || released.len() >= enough {

@@ -151,10 +151,8 @@ impl<T: Keyed> SortedList<T> {
 /// in a binary search, these loads do not depend on each other.
 fn below(heads: &[u64], wanted: u64) -> usize {
     const LINE: usize = 8;
-    let whole = heads
-        .chunks_exact(LINE)
-        .filter(|line| line.last().is_some_and(|&h| h < wanted))
-        .count();
+    let (lines, _) = heads.as_chunks::<LINE>();
+    let whole = lines.iter().filter(|[.., last]| *last < wanted).count();
     let rest = heads.get(whole * LINE..).unwrap_or_default();
     let rest = rest.iter().take(LINE);
     whole * LINE + rest.filter(|&&h| h < wanted).count()

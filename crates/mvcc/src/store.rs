@@ -21,6 +21,7 @@ use crate::released::Released;
 use crate::restore::{Restored, scan};
 use crate::spill::SpillWriter;
 use crate::state::{SLICE_KEYS, State};
+use crate::sync::unlock_fair;
 
 /// The store's interface to the leases.
 pub trait LeaseAttachments {
@@ -307,7 +308,12 @@ impl Store {
     }
 
     fn count_prefixes(&self) {
-        while self.state.write().index.count_prefix_slice(SLICE_KEYS) {}
+        let mut more = true;
+        while more {
+            let mut state = self.state.write();
+            more = state.index.count_prefix_slice(SLICE_KEYS);
+            unlock_fair(state);
+        }
     }
 
     /// Returns the bytes under a tracked prefix; 0 for any other.

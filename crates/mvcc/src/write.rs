@@ -19,6 +19,7 @@ use crate::range::{RangeOptions, RangeResult, ReadPoint};
 use crate::schema::{Bucket, Revision};
 use crate::store::{LeaseAttachments, Store, Writer};
 use crate::summary::Summary;
+use crate::sync::unlock_fair;
 use crate::version::Version;
 
 /// Maximum number of keys deleted under one lock, which blocks readers.
@@ -236,11 +237,15 @@ impl WriteTxn<'_> {
                     leased.extend((lease != 0).then(|| (lease, Arc::clone(key))));
                     version
                 });
-            drop(state);
+            let is_done = resume.is_none() || matches!(span, KeyRange::Key(_));
+            match is_done {
+                true => drop(state),
+                false => unlock_fair(state),
+            }
             for (lease, key) in leased {
                 leases.detach(lease, &key);
             }
-            if resume.is_none() || matches!(span, KeyRange::Key(_)) {
+            if is_done {
                 break;
             }
         }

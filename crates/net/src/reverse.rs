@@ -11,7 +11,6 @@ use crate::dns::{RecordData, Resolver};
 use crate::hosts::{self, hosts_file};
 
 /// Returns all names of an address, or why there are none.
-#[must_use]
 pub fn names_of(
     address: IpAddr,
 ) -> Pin<Box<dyn Future<Output = Result<Vec<String>, String>> + Send>> {

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 
 /// The interval if the flag is zero, as in etcd.
-const INTERVAL_DEFAULT: Duration = Duration::from_secs(5 * 60);
+const INTERVAL_DEFAULT: Duration = Duration::from_mins(5);
 /// Percentage of connections that go to endpoints without a weight while others have one.
 const UNWEIGHTED_PERCENT: u64 = 1;
 /// Timeout for connecting to an endpoint. etcd waits for the operating system's timeout of several minutes, although

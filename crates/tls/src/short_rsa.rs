@@ -1,17 +1,14 @@
 //! Signs with RSA keys that are too short for AWS-LC but accepted by Go. Such certificates should be renewed, but
 //! until then they work as in etcd.
-//!
-//! The crate `rsa` does not sign in constant time (RUSTSEC-2023-0071), so every signature uses blinding.
 
 use std::fmt;
 
-use rsa::pkcs1::DecodeRsaPrivateKey as _;
-use rsa::pkcs8::{DecodePrivateKey as _, EncodePublicKey as _};
-use rsa::rand_core::OsRng;
+use rsa::pkcs1::{RsaPrivateKeyRef, UintRef};
+use rsa::pkcs8::der::Decode as _;
+use rsa::pkcs8::{EncodePublicKey as _, PrivateKeyInfoRef};
 use rsa::sha2::{Sha256, Sha384, Sha512};
-use rsa::signature::{RandomizedSigner as _, SignatureEncoding as _};
 use rsa::traits::PublicKeyParts as _;
-use rsa::{RsaPrivateKey, pkcs1v15, pss};
+use rsa::{BoxedUint, PrivateKey};
 use rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer};
 use rustls::sign::{Signer, SigningKey};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme};
@@ -30,33 +27,47 @@ const SCHEMES: &[SignatureScheme] = &[
 /// An RSA key of 1024 to 2047 bits.
 #[derive(Clone)]
 pub(crate) struct ShortRsaKey {
-    key: RsaPrivateKey,
+    key: PrivateKey,
     /// The public key in DER format.
     public: Vec<u8>,
 }
 
 impl fmt::Debug for ShortRsaKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ShortRsaKey({} bits)", self.key.n().bits())
+        write!(f, "ShortRsaKey({} bits)", self.key.n().bit_width())
     }
 }
 
 impl ShortRsaKey {
     /// Loads a key; returns `None` for other types and lengths.
     pub(crate) fn load(der: &PrivateKeyDer<'_>) -> Option<Self> {
-        let key = match der {
-            PrivateKeyDer::Pkcs1(der) => {
-                RsaPrivateKey::from_pkcs1_der(der.secret_pkcs1_der()).ok()?
-            }
+        let pkcs1 = match der {
+            PrivateKeyDer::Pkcs1(der) => der.secret_pkcs1_der(),
             PrivateKeyDer::Pkcs8(der) => {
-                RsaPrivateKey::from_pkcs8_der(der.secret_pkcs8_der()).ok()?
+                let info = PrivateKeyInfoRef::from_der(der.secret_pkcs8_der()).ok()?;
+                info.algorithm
+                    .assert_algorithm_oid(rsa::pkcs1::ALGORITHM_OID)
+                    .ok()?;
+                info.private_key.as_bytes()
             }
             _ => return None,
         };
-        let public = key.to_public_key().to_public_key_der().ok()?.into_vec();
-        (RSA_BITS_MIN..RSA_BITS_SHORT)
-            .contains(&key.n().bits())
-            .then_some(ShortRsaKey { key, public })
+        let parts = RsaPrivateKeyRef::from_der(pkcs1).ok()?;
+        let number = |digits: UintRef<'_>| BoxedUint::from_be_slice_vartime(digits.as_bytes());
+        let modulus = number(parts.modulus);
+        if !(RSA_BITS_MIN..RSA_BITS_SHORT).contains(&(modulus.bit_width() as usize)) {
+            return None;
+        }
+        // Go accepts primes of different lengths. The library's own decoder does not.
+        let key = PrivateKey::from_components_with_wide_primes(
+            modulus,
+            number(parts.public_exponent),
+            number(parts.private_exponent),
+            vec![number(parts.prime1), number(parts.prime2)],
+        )
+        .ok()?;
+        let public = key.as_public_key().to_public_key_der().ok()?.into_vec();
+        Some(ShortRsaKey { key, public })
     }
 }
 
@@ -86,21 +97,13 @@ struct ShortRsaSigner {
 
 impl Signer for ShortRsaSigner {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        let key = self.key.key.clone();
-        let mut random = OsRng;
-        macro_rules! sign {
-            ($signer:ty) => {
-                <$signer>::new(key)
-                    .try_sign_with_rng(&mut random, message)
-                    .map(|signature| signature.to_vec())
-            };
-        }
+        let key = &self.key.key;
         match self.scheme {
-            SignatureScheme::RSA_PSS_SHA256 => sign!(pss::BlindedSigningKey<Sha256>),
-            SignatureScheme::RSA_PSS_SHA384 => sign!(pss::BlindedSigningKey<Sha384>),
-            SignatureScheme::RSA_PKCS1_SHA256 => sign!(pkcs1v15::SigningKey<Sha256>),
-            SignatureScheme::RSA_PKCS1_SHA384 => sign!(pkcs1v15::SigningKey<Sha384>),
-            _ => sign!(pkcs1v15::SigningKey<Sha512>),
+            SignatureScheme::RSA_PSS_SHA256 => key.pss_sign::<Sha256>(message),
+            SignatureScheme::RSA_PSS_SHA384 => key.pss_sign::<Sha384>(message),
+            SignatureScheme::RSA_PKCS1_SHA256 => key.pkcs1v15_sign::<Sha256>(message),
+            SignatureScheme::RSA_PKCS1_SHA384 => key.pkcs1v15_sign::<Sha384>(message),
+            _ => key.pkcs1v15_sign::<Sha512>(message),
         }
         .map_err(|_| Error::General("signing failed".to_owned()))
     }

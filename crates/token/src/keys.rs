@@ -1,8 +1,9 @@
 //! Reads key files in the PEM formats that etcd's library supports for each signature method.
 
 use aws_lc_rs::signature::{self as aws_lc, EcdsaKeyPair, Ed25519KeyPair};
-use rsa::pkcs8::{ObjectIdentifier, PrivateKeyInfo, SubjectPublicKeyInfoRef};
-use rsa::{BigUint, RsaPrivateKey, RsaPublicKey};
+use rsa::BoxedUint;
+use rsa::pkcs1::{RsaPrivateKeyRef, RsaPublicKeyRef, UintRef};
+use rsa::pkcs8::{ObjectIdentifier, PrivateKeyInfoRef, SubjectPublicKeyInfoRef};
 use sec1::EcPrivateKey;
 use sec1::der::{Decode as _, Encode as _};
 
@@ -76,22 +77,26 @@ impl Keys {
     }
 }
 
+fn number(digits: UintRef<'_>) -> BoxedUint {
+    BoxedUint::from_be_slice_vartime(digits.as_bytes())
+}
+
 /// Parses a private RSA key in PKCS #1 or PKCS #8 format.
 fn rsa_private(der: &[u8]) -> Result<Signer, Error> {
-    let key = rsa::pkcs1::RsaPrivateKey::from_der(der).or_else(|_| {
-        let info = PrivateKeyInfo::from_der(der).map_err(malformed("private"))?;
+    let key = RsaPrivateKeyRef::from_der(der).or_else(|_| {
+        let info = PrivateKeyInfoRef::from_der(der).map_err(malformed("private"))?;
         if info.algorithm.oid != RSA {
             return Err(key_error("key is not a valid RSA private key"));
         }
-        rsa::pkcs1::RsaPrivateKey::from_der(info.private_key).map_err(malformed("private"))
+        RsaPrivateKeyRef::from_der(info.private_key.as_bytes()).map_err(malformed("private"))
     })?;
-    let number = |digits: rsa::pkcs1::UintRef<'_>| BigUint::from_bytes_be(digits.as_bytes());
     if key.modulus.as_bytes().len() * 8 > RSA_BITS_MAX {
         return Err(Error::Key(format!(
             "the RSA key has more than {RSA_BITS_MAX} bits"
         )));
     }
-    RsaPrivateKey::from_components(
+    // Go accepts primes of different lengths.
+    rsa::PrivateKey::from_components_with_wide_primes(
         number(key.modulus),
         number(key.public_exponent),
         number(key.private_exponent),
@@ -107,11 +112,11 @@ fn ec_private(der: &[u8]) -> Result<Signer, Error> {
     let (name, mut key) = if let Ok(key) = EcPrivateKey::from_der(der) {
         (key.parameters.and_then(|it| it.named_curve()), key)
     } else {
-        let info = PrivateKeyInfo::from_der(der).map_err(malformed)?;
+        let info = PrivateKeyInfoRef::from_der(der).map_err(malformed)?;
         if info.algorithm.oid != EC {
             return Err(key_error("key is not a valid ECDSA private key"));
         }
-        let key = EcPrivateKey::from_der(info.private_key).map_err(malformed)?;
+        let key = EcPrivateKey::from_der(info.private_key.as_bytes()).map_err(malformed)?;
         (info.algorithm.parameters_oid().ok(), key)
     };
     let curve = name
@@ -126,12 +131,15 @@ fn ec_private(der: &[u8]) -> Result<Signer, Error> {
 
 /// Parses a private Ed25519 key in PKCS #8 format.
 fn ed_private(der: &[u8]) -> Result<Signer, Error> {
-    let info = PrivateKeyInfo::from_der(der).map_err(malformed("private"))?;
+    let info = PrivateKeyInfoRef::from_der(der).map_err(malformed("private"))?;
     if info.algorithm.oid != ED25519 {
         return Err(key_error("key is not a valid Ed25519 private key"));
     }
     // The seed is an OCTET STRING of 32 bytes.
-    let key = match (info.private_key, info.public_key) {
+    let key = match (
+        info.private_key.as_bytes(),
+        info.public_key.map(|bits| bits.raw_bytes()),
+    ) {
         ([4, 32, seed @ ..], None) => Ed25519KeyPair::from_seed_unchecked(seed).ok(),
         ([4, 32, seed @ ..], Some(public)) => {
             Ed25519KeyPair::from_seed_and_public_key(seed, public).ok()
@@ -159,7 +167,7 @@ fn public_key(family: Family, der: &[u8]) -> Result<Verifier, Error> {
     let info = match SubjectPublicKeyInfoRef::from_der(der) {
         Ok(info) => info,
         Err(error) => {
-            return match (family, rsa::pkcs1::RsaPublicKey::from_der(der)) {
+            return match (family, RsaPublicKeyRef::from_der(der)) {
                 (Family::Rsa | Family::Pss, Ok(key)) => rsa_public(&key),
                 _ => Err(malformed("public")(error)),
             };
@@ -168,7 +176,7 @@ fn public_key(family: Family, der: &[u8]) -> Result<Verifier, Error> {
     let bits = info.subject_public_key.raw_bytes();
     match (family, info.algorithm.oid) {
         (Family::Rsa | Family::Pss, RSA) => {
-            let key = rsa::pkcs1::RsaPublicKey::from_der(bits)
+            let key = RsaPublicKeyRef::from_der(bits)
                 .map_err(|error| Error::Key(format!("x509: invalid RSA public key: {error}")))?;
             rsa_public(&key)
         }
@@ -181,11 +189,12 @@ fn public_key(family: Family, der: &[u8]) -> Result<Verifier, Error> {
     }
 }
 
-fn rsa_public(key: &rsa::pkcs1::RsaPublicKey<'_>) -> Result<Verifier, Error> {
-    RsaPublicKey::new_with_max_size(
-        BigUint::from_bytes_be(key.modulus.as_bytes()),
-        BigUint::from_bytes_be(key.public_exponent.as_bytes()),
-        RSA_BITS_MAX,
+fn rsa_public(key: &RsaPublicKeyRef<'_>) -> Result<Verifier, Error> {
+    // A private key has no minimum length either.
+    rsa::PublicKey::new_with_size_limits(
+        number(key.modulus),
+        number(key.public_exponent),
+        1..=RSA_BITS_MAX,
     )
     .map(Verifier::Rsa)
     .map_err(|error| Error::Key(format!("x509: invalid RSA public key: {error}")))

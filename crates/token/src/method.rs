@@ -8,10 +8,9 @@ use aws_lc_rs::signature::{
     self as aws_lc, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, ParsedPublicKey, RsaEncoding,
 };
 use aws_lc_rs::{digest, hmac};
-use rsa::rand_core::OsRng;
 use rsa::sha2::{Sha256, Sha384, Sha512};
-use rsa::traits::{PublicKeyParts, SignatureScheme};
-use rsa::{Pkcs1v15Sign, Pss, RsaPublicKey};
+use rsa::traits::PublicKeyParts as _;
+use rsa::{Pkcs1v15Sign, Pss};
 
 use crate::error::Error;
 use crate::rsa_signer::{PrivateKey, RsaSigner};
@@ -88,7 +87,7 @@ pub(crate) enum Signer {
 
 /// A public key or shared secret.
 pub(crate) enum Verifier {
-    Rsa(RsaPublicKey),
+    Rsa(rsa::PublicKey),
     /// A key of ECDSA or EdDSA, after the name of the only method that uses its curve.
     Point(&'static str, ParsedPublicKey),
     Hmac(Vec<u8>),
@@ -158,13 +157,27 @@ impl Hash {
         }
     }
 
-    /// Signing with this scheme uses blinding.
-    fn pss(self, salt: usize) -> Pss {
+    fn sign_pss(self, key: &rsa::PrivateKey, salt: usize, hashed: &[u8]) -> rsa::Result<Vec<u8>> {
         match self {
-            Hash::Sha256 => Pss::new_blinded_with_salt::<Sha256>(salt),
-            Hash::Sha384 => Pss::new_blinded_with_salt::<Sha384>(salt),
-            Hash::Sha512 => Pss::new_blinded_with_salt::<Sha512>(salt),
+            Hash::Sha256 => key.sign(Pss::<Sha256>::new_with_salt(salt), hashed),
+            Hash::Sha384 => key.sign(Pss::<Sha384>::new_with_salt(salt), hashed),
+            Hash::Sha512 => key.sign(Pss::<Sha512>::new_with_salt(salt), hashed),
         }
+    }
+
+    fn verify_pss(
+        self,
+        key: &rsa::PublicKey,
+        salt: usize,
+        hashed: &[u8],
+        signature: &[u8],
+    ) -> bool {
+        match self {
+            Hash::Sha256 => key.verify(Pss::<Sha256>::new_with_salt(salt), hashed, signature),
+            Hash::Sha384 => key.verify(Pss::<Sha384>::new_with_salt(salt), hashed, signature),
+            Hash::Sha512 => key.verify(Pss::<Sha512>::new_with_salt(salt), hashed, signature),
+        }
+        .is_ok()
     }
 }
 
@@ -213,12 +226,10 @@ impl Method {
                     .map_err(|_| Error::Sign("crypto/rsa: signing failed".into()))?;
                 Ok(signature)
             }
-            // With a source of randomness, both schemes use blinding.
+            // Both schemes use blinding.
             PrivateKey::Fallback(key) => match family {
-                Family::Pss => {
-                    key.sign_with_rng(&mut OsRng, hash.pss(hash.bytes()), &hash.of(input))
-                }
-                _ => key.sign_with_rng(&mut OsRng, hash.pkcs1(), &hash.of(input)),
+                Family::Pss => hash.sign_pss(key, hash.bytes(), &hash.of(input)),
+                _ => key.sign(hash.pkcs1(), &hash.of(input)),
             }
             .map_err(|error| Error::Sign(error.to_string())),
         }
@@ -233,12 +244,12 @@ impl Method {
             (Family::Pss, hash, Verifier::Rsa(key)) => {
                 // Accept a salt as long as the hash (RFC 7518), and one of the maximum length, which older members
                 // use.
-                let encoded = (key.n().bits() - 1).div_ceil(8);
+                let encoded = (key.n().bit_width() as usize - 1).div_ceil(8);
                 let room = encoded.saturating_sub(hash.bytes() + 2);
                 let hashed = hash.of(input);
                 [hash.bytes(), room]
                     .into_iter()
-                    .any(|salt| hash.pss(salt).verify(key, &hashed, signature).is_ok())
+                    .any(|salt| hash.verify_pss(key, salt, &hashed, signature))
             }
             (_, _, Verifier::Point(method, key)) => {
                 *method == self.name && key.verify_sig(input, signature).is_ok()
@@ -371,15 +382,15 @@ mod tests {
 
     #[test]
     fn an_rsa_key_that_is_too_short_for_aws_lc_signs_too() {
-        let key = rsa::RsaPrivateKey::new(&mut OsRng, 1024).expect("a new key");
+        let key = rsa::PrivateKey::new(&mut getrandom::SysRng, 1024).expect("a new key");
         assert!(!aws_lc_signs(&Signer::Rsa(RsaSigner::new(key))));
     }
 
     #[test]
     fn a_pss_signature_with_the_longest_salt_is_accepted() {
-        let key = rsa::RsaPrivateKey::new(&mut OsRng, 1024).expect("a new key");
+        let key = rsa::PrivateKey::new(&mut getrandom::SysRng, 1024).expect("a new key");
         let hash = Hash::Sha256;
-        let signature = key.sign_with_rng(&mut OsRng, hash.pss(128 - 32 - 2), &hash.of(b"x"));
+        let signature = hash.sign_pss(&key, 128 - 32 - 2, &hash.of(b"x"));
         let public = Verifier::Rsa(key.to_public_key());
         assert!(method("PS256").verify(&public, b"x", &signature.expect("it signs")));
     }

@@ -63,6 +63,21 @@ fn every_method_signs_what_it_and_its_public_key_accept() {
 }
 
 #[test]
+fn a_short_rsa_key_and_one_with_primes_of_different_lengths_work() {
+    for name in ["rsa-512", "rsa-unbalanced"] {
+        let (private, public) = (key(&format!("{name}.pem")), key(&format!("{name}.pub.pem")));
+        let signer = jwt(&format!("priv-key={private},sign-method=RS256"));
+        let token = signer.sign("ann", 7, NOW).expect(name);
+        let verifier = jwt(&format!("pub-key={public},sign-method=RS256"));
+        assert_eq!(
+            verifier.verify(&token, NOW),
+            Some(("ann".to_owned(), 7)),
+            "{name}"
+        );
+    }
+}
+
+#[test]
 fn tokens_signed_by_etcd_are_accepted() {
     let text = include_str!("tokens.txt");
     let mut seen = Vec::new();

@@ -105,12 +105,12 @@ fn unhex(text: &[u8]) -> Result<Vec<u8>, Failure> {
                 ))
             })
     };
-    let pairs = text.chunks_exact(2);
-    if !pairs.remainder().is_empty() {
+    let (pairs, []) = text.as_chunks() else {
         return Err(failure("encoding/hex: odd length hex string"));
-    }
+    };
     pairs
-        .map(|pair| Ok(digit(&pair[0])? << 4 | digit(&pair[1])?))
+        .iter()
+        .map(|[high, low]| Ok(digit(high)? << 4 | digit(low)?))
         .collect()
 }
 

@@ -104,7 +104,7 @@ impl PreviousCache {
     /// Keeps the previous value of the event at `index`, if it fits.
     fn offer(&self, index: usize, pair: Option<&KeyValue>) {
         let take = |free: usize| free.checked_sub(length_of(pair));
-        let taken = (self.free_bytes).fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+        let taken = (self.free_bytes).try_update(Ordering::Relaxed, Ordering::Relaxed, take);
         if taken.is_ok() {
             // A slice of the stored pair would keep its whole page in memory.
             self.cells[index].get_or_init(|| {

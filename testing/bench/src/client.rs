@@ -152,35 +152,59 @@ impl Client {
 
     unary!(
         /// `Cluster.MemberAdd`.
-        member_add, "/etcdserverpb.Cluster/MemberAdd", pb::MemberAddRequest, pb::MemberAddResponse
+        member_add,
+        "/etcdserverpb.Cluster/MemberAdd",
+        pb::MemberAddRequest,
+        pb::MemberAddResponse
     );
     unary!(
         /// `Cluster.MemberRemove`.
-        member_remove, "/etcdserverpb.Cluster/MemberRemove", pb::MemberRemoveRequest, pb::MemberRemoveResponse
+        member_remove,
+        "/etcdserverpb.Cluster/MemberRemove",
+        pb::MemberRemoveRequest,
+        pb::MemberRemoveResponse
     );
     unary!(
         /// `Lease.LeaseRevoke`.
-        lease_revoke, "/etcdserverpb.Lease/LeaseRevoke", pb::LeaseRevokeRequest, pb::LeaseRevokeResponse
+        lease_revoke,
+        "/etcdserverpb.Lease/LeaseRevoke",
+        pb::LeaseRevokeRequest,
+        pb::LeaseRevokeResponse
     );
     unary!(
         /// Puts one key.
-        put, "/etcdserverpb.KV/Put", pb::PutRequest, pb::PutResponse
+        put,
+        "/etcdserverpb.KV/Put",
+        pb::PutRequest,
+        pb::PutResponse
     );
     unary!(
         /// Reads a key or a range.
-        range, "/etcdserverpb.KV/Range", pb::RangeRequest, pb::RangeResponse
+        range,
+        "/etcdserverpb.KV/Range",
+        pb::RangeRequest,
+        pb::RangeResponse
     );
     unary!(
         /// Runs a transaction.
-        txn, "/etcdserverpb.KV/Txn", pb::TxnRequest, pb::TxnResponse
+        txn,
+        "/etcdserverpb.KV/Txn",
+        pb::TxnRequest,
+        pb::TxnResponse
     );
     unary!(
         /// Compacts the history.
-        compact, "/etcdserverpb.KV/Compact", pb::CompactionRequest, pb::CompactionResponse
+        compact,
+        "/etcdserverpb.KV/Compact",
+        pb::CompactionRequest,
+        pb::CompactionResponse
     );
     unary!(
         /// Grants a lease.
-        grant, "/etcdserverpb.Lease/LeaseGrant", pb::LeaseGrantRequest, pb::LeaseGrantResponse
+        grant,
+        "/etcdserverpb.Lease/LeaseGrant",
+        pb::LeaseGrantRequest,
+        pb::LeaseGrantResponse
     );
     unary!(
         /// Defragments the endpoint's database.
@@ -191,11 +215,17 @@ impl Client {
     );
     unary!(
         /// Asks the endpoint about itself.
-        status, "/etcdserverpb.Maintenance/Status", pb::StatusRequest, pb::StatusResponse
+        status,
+        "/etcdserverpb.Maintenance/Status",
+        pb::StatusRequest,
+        pb::StatusResponse
     );
     bidi!(
         /// Opens a watch stream.
-        watch, "/etcdserverpb.Watch/Watch", pb::WatchRequest, pb::WatchResponse
+        watch,
+        "/etcdserverpb.Watch/Watch",
+        pb::WatchRequest,
+        pb::WatchResponse
     );
     bidi!(
         /// Opens a keep-alive stream.

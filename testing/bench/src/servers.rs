@@ -188,8 +188,9 @@ impl Cluster {
     ) -> Result<Self> {
         let surroundings = Surroundings::new(program.conditions)?;
         let mut members = Vec::new();
-        for (index, ports) in free_ports(size * 3)?.chunks_exact(3).enumerate() {
-            let (client, peer, relay) = (ports[0], ports[1], ports[2]);
+        for (index, &[client, peer, relay]) in
+            free_ports(size * 3)?.as_chunks().0.iter().enumerate()
+        {
             let ports = [client, peer, surroundings.advertise(index, peer, relay)?];
             members.push(Member::new(index, ports, program.conditions.tls));
         }

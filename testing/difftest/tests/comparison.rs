@@ -12,7 +12,7 @@ use ferrite_testkit::ServerKind;
 const SEQUENCES: u64 = 1_000;
 
 /// Time limit for a very busy machine. Exceeding it is a failure, not a shorter run.
-const WITHIN: Duration = Duration::from_secs(15 * 60);
+const WITHIN: Duration = Duration::from_mins(15);
 
 /// Number of pairs that run at the same time. Some wait while others compute.
 const WORKERS: usize = 4;

@@ -129,3 +129,8 @@ impl<T> RwLock<T> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
+
+/// Unlocks. The scheduler chooses the next owner.
+pub fn unlock_fair<T>(guard: shuttle::sync::RwLockWriteGuard<'_, T>) {
+    drop(guard);
+}

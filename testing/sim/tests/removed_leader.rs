@@ -98,8 +98,8 @@ impl Two {
 
     fn tick(&mut self) {
         self.now += Duration::from_millis(100);
-        for member_index in 0..2 {
-            self.inputs[member_index].push(Input::Tick);
+        for inputs in &mut self.inputs[..2] {
+            inputs.push(Input::Tick);
         }
         self.settle();
     }

@@ -78,9 +78,9 @@ pub fn ferrite_program(name: &str) -> PathBuf {
         Some(dir) => PathBuf::from(dir),
         None => {
             let own = std::env::current_exe().expect("a program knows its own path");
-            // target/<profile>/deps/<test>, or target/<profile>/<program>
-            let up = match own.parent().is_some_and(|dir| dir.ends_with("deps")) {
-                true => 2,
+            // target/<profile>/build/<package>/<hash>/out/<test>, or target/<profile>/<program>
+            let up = match own.parent().is_some_and(|dir| dir.ends_with("out")) {
+                true => 5,
                 false => 1,
             };
             own.ancestors()

@@ -403,8 +403,8 @@ impl Walk<'_> {
             let times = journal.times(loss.mark, |line| logline::says(line, UNHEALTHY, &id));
             let reports = reports(&times);
             let spacing = reports
-                .windows(2)
-                .map(|pair| pair[1] - pair[0])
+                .array_windows()
+                .map(|&[earlier, later]| later - earlier)
                 .max()
                 .unwrap_or_default();
             let what = format!("{} repeats it every 5 s", self.testbed.specs()[member].name);
@@ -731,8 +731,10 @@ fn reports(times: &[Instant]) -> Vec<Instant> {
 fn pairs(output: &str) -> BTreeMap<&str, &str> {
     let lines: Vec<&str> = output.lines().collect();
     lines
-        .chunks_exact(2)
-        .map(|pair| (pair[0], pair[1]))
+        .as_chunks()
+        .0
+        .iter()
+        .map(|&[key, value]| (key, value))
         .collect()
 }
 

@@ -25,7 +25,7 @@ const CALLS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time before the calls are repeated. A leader of etcd that was cut off answers without the lease until it steps down.
 const STEP_DOWN_TIME: Duration = Duration::from_secs(5);
 /// Time to live of the lease that stays between two checks, beyond their interval. A longer time without a check ends the series.
-const KEPT_LEASE_TIME: Duration = Duration::from_secs(24 * 3600);
+const KEPT_LEASE_TIME: Duration = Duration::from_hours(24);
 /// Is kept instead of a lease if an alarm refuses the first one. The cluster then counts as the same while it refuses leases.
 const REFUSED: i64 = 0;
 /// The ends of the messages with which an alarm refuses a lease. etcd's proxy does not keep the codes.
@@ -185,7 +185,11 @@ async fn is_mixed(client: &Client, lease: Option<i64>) -> bool {
 
 /// Whether the answers fall twice. In one cluster they can fall once: the lease expires, or the cluster is restored.
 fn alternate(answers: &[i64]) -> bool {
-    answers.windows(2).filter(|it| it[1] < it[0]).count() >= 2
+    answers
+        .array_windows()
+        .filter(|[earlier, later]| later < earlier)
+        .count()
+        >= 2
 }
 
 /// Reports a mixed endpoint, and marks the latest series if it may have been read from there. Never returns.

@@ -177,7 +177,7 @@ mod tests {
     fn clean(series: Vec<Series>, keep: u64, damaged: &[File<FullName>]) -> (Vec<i64>, Catalog) {
         let limits = Limits {
             keep: Duration::from_secs(keep * 3600),
-            between_fulls: Duration::from_secs(10 * 3600),
+            between_fulls: Duration::from_hours(10),
         };
         let current = series.last().expect("a series").name.clone();
         let mut catalog = Catalog {

@@ -399,6 +399,18 @@ mod tests {
     }
 
     #[test]
+    fn files_that_strict_yaml_forbids_are_read() {
+        for (text, clean) in [
+            // A comment that was converted to UTF-8 twice has control characters.
+            ("# \u{c3}\u{89}tat\nname: a\n", "name: a"),
+            // etcd also accepts a quoted item whose second line is not indented.
+            ("a:\n- \"x\\\ny\"\n", "a: [xy]"),
+        ] {
+            assert_eq!(read(text), read(clean), "{text:?}");
+        }
+    }
+
+    #[test]
     fn lists_mappings_and_aliases_make_a_tree() {
         let text = "a: &x [1, {b: c}]\nd: *x\na: 2\n---\nsecond: document\n";
         let list = Yaml::List(vec![

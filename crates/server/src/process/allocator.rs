@@ -5,9 +5,6 @@ use std::time::Duration;
 
 use libmimalloc_sys as sys;
 
-/// The number of mimalloc's option `purge_delay`, for which the bindings have no constant.
-const PURGE_DELAY_OPTION: sys::mi_option_t = 15;
-
 /// Interval in milliseconds at which the allocator returns all free memory to the system. The next use of that memory causes
 /// page faults. For a large request, they take milliseconds and delay the requests behind it. With mimalloc's default of one
 /// second, a member that receives large requests has these faults all the time.
@@ -24,16 +21,23 @@ const SHORT_DELAY_BELOW_BYTES: u64 = 256 << 20;
 /// Interval at which an idle process checks whether free memory is due to be returned.
 const PURGE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The options with which all free memory is returned after the purge delay. By default, mimalloc waits four times that long, and
+/// keeps every free range that is smaller than a huge page.
+const PURGE_OPTIONS: [(sys::mi_option_t, c_long); 2] = [
+    (sys::mi_option_arena_purge_mult, 1),
+    (sys::mi_option_allow_thp, 1),
+];
+
 /// Sets how long free memory stays in a process that may use `usable_bytes`. The variable `MIMALLOC_PURGE_DELAY` takes precedence.
 ///
 /// # Safety
 /// The process must have no other thread, because the allocator reads its options without a lock.
 pub unsafe fn set_purge_delay(usable_bytes: Option<u64>) {
-    let Some(delay_ms) = purge_delay_ms(usable_bytes) else {
-        return;
-    };
-    // SAFETY: the call takes no pointers, and the caller guarantees that no other thread reads the option.
-    unsafe { sys::mi_option_set_default(PURGE_DELAY_OPTION, delay_ms) }
+    let delay = purge_delay_ms(usable_bytes).map(|ms| (sys::mi_option_purge_delay, ms));
+    for (option, value) in PURGE_OPTIONS.into_iter().chain(delay) {
+        // SAFETY: the call takes no pointers, and the caller guarantees that no other thread reads the option.
+        unsafe { sys::mi_option_set_default(option, value) }
+    }
 }
 
 /// The delay that replaces mimalloc's default, if the process has much or little memory.
@@ -77,9 +81,11 @@ mod tests {
     }
 
     #[test]
-    fn the_option_number_selects_the_purge_delay() {
-        // The purge delay has this default, and the options beside it do not.
+    fn the_default_purge_delay_is_one_second() {
         // SAFETY: the call takes no pointers, and no test sets an option.
-        assert_eq!(unsafe { sys::mi_option_get(PURGE_DELAY_OPTION) }, 1_000);
+        assert_eq!(
+            unsafe { sys::mi_option_get(sys::mi_option_purge_delay) },
+            1_000
+        );
     }
 }

@@ -5,9 +5,7 @@
 use aws_lc_rs::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
 use rsa::pkcs1::DecodeRsaPublicKey as _;
 use rsa::sha2::{Sha256, Sha384, Sha512};
-use rsa::signature::Verifier as _;
 use rsa::traits::PublicKeyParts as _;
-use rsa::{RsaPublicKey, pkcs1v15, pss};
 use x509_parser::asn1_rs::{Oid, Tag};
 use x509_parser::oid_registry::{
     OID_EC_P256, OID_HASH_SHA1, OID_KEY_TYPE_EC_PUBLIC_KEY, OID_NIST_EC_P384, OID_NIST_EC_P521,
@@ -70,7 +68,7 @@ impl PublicKey {
             if parameters.is_none_or(|parameters| parameters.tag() != Tag::Null) {
                 return Err("x509: RSA key missing NULL parameters");
             }
-            let key = rsa::pkcs1::RsaPublicKey::try_from(bytes.as_slice())
+            let key = rsa::pkcs1::RsaPublicKeyRef::try_from(bytes.as_slice())
                 .map_err(|_| "x509: invalid RSA public key")?;
             let modulus = key.modulus.as_bytes();
             let zeros = modulus.first().map_or(0, |byte| byte.leading_zeros());
@@ -160,27 +158,17 @@ impl PublicKey {
 
 /// Verifies a signature of an RSA key that is too short for AWS-LC.
 fn verify_short(key: &[u8], algorithm: Algorithm, message: &[u8], signed: &[u8]) -> Option<()> {
-    let key = RsaPublicKey::from_pkcs1_der(key).ok()?;
-    if key.n().bits() < RSA_BITS_MIN {
+    let key = rsa::PublicKey::from_pkcs1_der(key).ok()?;
+    if (key.n().bit_width() as usize) < RSA_BITS_MIN {
         return None;
     }
     match algorithm {
-        Algorithm::RsaPkcs1(hash) => {
-            let signed = pkcs1v15::Signature::try_from(signed).ok()?;
-            match hash {
-                Hash::Sha256 => pkcs1v15::VerifyingKey::<Sha256>::new(key).verify(message, &signed),
-                Hash::Sha384 => pkcs1v15::VerifyingKey::<Sha384>::new(key).verify(message, &signed),
-                Hash::Sha512 => pkcs1v15::VerifyingKey::<Sha512>::new(key).verify(message, &signed),
-            }
-        }
-        Algorithm::RsaPss(hash) => {
-            let signed = pss::Signature::try_from(signed).ok()?;
-            match hash {
-                Hash::Sha256 => pss::VerifyingKey::<Sha256>::new(key).verify(message, &signed),
-                Hash::Sha384 => pss::VerifyingKey::<Sha384>::new(key).verify(message, &signed),
-                Hash::Sha512 => pss::VerifyingKey::<Sha512>::new(key).verify(message, &signed),
-            }
-        }
+        Algorithm::RsaPkcs1(Hash::Sha256) => key.pkcs1v15_verify::<Sha256>(message, signed),
+        Algorithm::RsaPkcs1(Hash::Sha384) => key.pkcs1v15_verify::<Sha384>(message, signed),
+        Algorithm::RsaPkcs1(Hash::Sha512) => key.pkcs1v15_verify::<Sha512>(message, signed),
+        Algorithm::RsaPss(Hash::Sha256) => key.pss_verify::<Sha256>(message, signed),
+        Algorithm::RsaPss(Hash::Sha384) => key.pss_verify::<Sha384>(message, signed),
+        Algorithm::RsaPss(Hash::Sha512) => key.pss_verify::<Sha512>(message, signed),
         Algorithm::Ecdsa(_) | Algorithm::Ed25519 => return None,
     }
     .ok()

@@ -34,8 +34,10 @@ fn text(value: &Any<'_>) -> Result<String, Malformed> {
         Tag::TeletexString => Ok(bytes.iter().copied().map(char::from).collect()),
         Tag::BmpString if bytes.len().is_multiple_of(2) => {
             let units: Vec<u16> = bytes
-                .chunks_exact(2)
-                .map(|pair| u16::from_be_bytes([pair[0], pair[1]]))
+                .as_chunks()
+                .0
+                .iter()
+                .map(|&pair| u16::from_be_bytes(pair))
                 .collect();
             let units = units.strip_suffix(&[0]).unwrap_or(&units);
             String::from_utf16(units).map_err(|_| Malformed)

@@ -15,7 +15,7 @@ const RECORDED: [[[u64; 2]; 2]; 3] = [
     [[9_913_641, 1059], [1_269_064, 140]],
 ];
 /// The instructions are those of the build of `.ci/run` with this compiler on x86-64. In other builds only allocations count.
-const COMPILER: &str = "rustc 1.95.";
+const COMPILER: &str = "rustc 1.100.";
 
 fn is_recorded_build() -> bool {
     let version = std::process::Command::new("rustc")

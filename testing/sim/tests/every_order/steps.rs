@@ -335,7 +335,7 @@ impl Model {
         let silence = self.answers(state, at, 0, at);
         let facts = Facts {
             id,
-            leader: Some(id).filter(|_| !self.is_etcd(at)),
+            leader: (!self.is_etcd(at)).then_some(id),
             cluster,
             links: &disks()
                 .map(|it| (it.identity.member_id, Link::Stable))

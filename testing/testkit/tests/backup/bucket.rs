@@ -15,7 +15,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use s3s::auth::SimpleAuth;
 use s3s::service::S3ServiceBuilder;
-use s3s::{Body, S3Error};
+use s3s::{Body, HttpError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
@@ -26,7 +26,7 @@ pub const ACCESS: &str = "test-access-key";
 pub const SECRET: &str = "test-secret-key";
 
 /// An answer of a storage server.
-pub type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, S3Error>> + Send>>;
+pub type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, HttpError>> + Send>>;
 
 /// Listens on a loopback port. A client that tries to connect while nothing listens can hold the port for a moment.
 async fn listen(port: u16) -> TcpListener {
@@ -95,10 +95,10 @@ impl Server {
         let files = s3s_fs::FileSystem::new(&self.folder).expect("a file system");
         let mut builder = S3ServiceBuilder::new(files);
         builder.set_auth(SimpleAuth::from_single(ACCESS, SECRET));
-        let service = builder.build().into_shared();
+        let service = builder.build();
         let layer = Arc::clone(&self.layer);
         let running = serve(self.port, move |request| {
-            layer(request, &|request| service.call(request))
+            layer(request, &|request| Service::call(&service, request))
         });
         self.running = Some(running.await);
     }

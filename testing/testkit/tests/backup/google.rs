@@ -30,7 +30,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use rcgen::KeyPair;
 use s3s::service::{S3Service, S3ServiceBuilder};
-use s3s::{Body, S3Error};
+use s3s::{Body, HttpError};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
@@ -130,7 +130,7 @@ impl Storage {
     async fn answer(
         self: Arc<Self>,
         mut request: Request<Incoming>,
-    ) -> Result<Response<Body>, S3Error> {
+    ) -> Result<Response<Body>, HttpError> {
         let token = request.headers_mut().remove(header::AUTHORIZATION);
         let token = token.as_ref().and_then(|value| value.to_str().ok());
         let token = token.and_then(|value| value.strip_prefix("Bearer "));

@@ -18,7 +18,7 @@ use crate::telemetry::log::local_time::local_offset_seconds;
 
 /// Permissions of a new file if there is no old one to copy them from.
 const MODE: u32 = 0o600;
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 /// Time between attempts to rotate a file that cannot be rotated.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 

@@ -409,4 +409,10 @@ fn earlier_versions(mint: &mut Mint<'_>) {
         include_str!("rsa-1024.key"),
         None,
     );
+    mint.case(
+        "RSA with primes of 544 and 480 bits",
+        include_str!("rsa-unbalanced.crt"),
+        include_str!("rsa-unbalanced.key"),
+        None,
+    );
 }

@@ -27,7 +27,7 @@ async fn leases_that_expire_while_roles_change_end_on_etcd_3_5_too() {
     }
     let writer = at_leader.clone();
     let changes = tokio::spawn(async move {
-        for number in 0.. {
+        for number in 0..u32::MAX {
             add_role(&writer, &format!("r{number}"))
                 .await
                 .expect("a role");

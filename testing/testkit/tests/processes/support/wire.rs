@@ -225,7 +225,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         let mut payload = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
         self.stream.read_exact(&mut payload).await.ok()?;
         if kind == SETTINGS && flags & ACK == 0 {
-            for pair in payload.chunks_exact(6) {
+            for pair in payload.as_chunks::<6>().0 {
                 let name = u16::from_be_bytes([pair[0], pair[1]]);
                 let value = u32::from_be_bytes([pair[2], pair[3], pair[4], pair[5]]);
                 self.settings.insert(name, value);

@@ -375,7 +375,7 @@ async fn looks(kind: ServerKind) {
     }
     let log = cluster.member(leader).log();
     let lost = logged_at(&log, "lost leader").expect("a line about it");
-    let day = Duration::from_secs(24 * 3600);
+    let day = Duration::from_hours(24);
     let today = Duration::from_nanos((now.as_nanos() % day.as_nanos()) as u64);
     let after = (today + day).saturating_sub(lost);
     let after = Duration::from_nanos((after.as_nanos() % day.as_nanos()) as u64);
