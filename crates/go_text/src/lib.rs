@@ -7,6 +7,8 @@ pub mod url;
 
 use std::time::Duration;
 
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
+
 pub use text_file::decode_text;
 
 /// Formats bytes like Go's `%q`.
@@ -76,14 +78,10 @@ fn is_print(c: char) -> bool {
     if c.is_ascii() {
         return (' '..='~').contains(&c);
     }
-    // `escape_debug` escapes unprintable characters, but also a combining mark at the beginning of a text. Put a
-    // letter before it.
-    let text: String = ['x', c].iter().collect();
-    !text
-        .escape_debug()
-        .skip(1)
-        .collect::<String>()
-        .starts_with("\\u{")
+    !matches!(
+        c.general_category_group(),
+        GeneralCategoryGroup::Separator | GeneralCategoryGroup::Other
+    )
 }
 
 /// Parses a Go string literal in double quotes; returns `None` if it is invalid.

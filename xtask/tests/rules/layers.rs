@@ -61,6 +61,7 @@ const NEVER_SHIPPED: &[&str] = &[
 /// External crates that a pure crate may use. `parking_lot` provides the lock of a shared view, which is held only
 /// briefly. `bcrypt` is a pure function that gets the salt as an argument. `time` only converts dates. The stubs of `tonic` are behind a
 /// feature that no pure crate enables. `flate2` only converts buffers. `stacker` only runs a function on a larger stack.
+/// `unicode-properties` only has tables.
 const PURE: &[&str] = &[
     "base64",
     "bcrypt",
@@ -75,6 +76,7 @@ const PURE: &[&str] = &[
     "stacker",
     "thiserror",
     "time",
+    "unicode-properties",
 ];
 
 /// The features that only tests and the simulator enable, for what only they call.
