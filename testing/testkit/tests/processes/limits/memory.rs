@@ -3,6 +3,7 @@
 use ferrite_testkit::{Cluster, Member, WAIT_TIMEOUT, requests, wait_until};
 use tokio::io::AsyncWriteExt as _;
 
+use crate::support::wire::{END_HEADERS, HEADERS, Wire, call, frame};
 use crate::{beside_others, get, measuring};
 
 const LIMIT_BYTES: u64 = 128 << 20;
@@ -40,6 +41,30 @@ async fn an_idle_member_is_small_and_has_no_huge_pages() {
         assert!(own < SMALL_BYTES, "{own} bytes");
         assert_eq!(status(cluster.member(index), "THP_enabled"), 0);
     }
+}
+
+/// The member resets a call that it answers before the end of the request. It must remember only a few of them.
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_that_are_refused_early_leave_no_memory_behind() {
+    const BATCHES: usize = 200;
+    const CALLS_EACH: usize = 200;
+    const GROWTH_BYTES_MAX: u64 = 8 << 20;
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().start().await;
+    let member = cluster.member(0);
+    let before = own_bytes(member);
+    let mut wire = Wire::open(member.endpoint()).await;
+    let (unknown, mut streams) = (call("/no.Such/Call", &[]), (1..).step_by(2));
+    for _ in 0..BATCHES {
+        let calls = streams.by_ref().take(CALLS_EACH);
+        let calls = calls.flat_map(|stream| frame(HEADERS, END_HEADERS, stream, &unknown));
+        wire.send(&calls.collect::<Vec<u8>>()).await;
+        for _ in 0..CALLS_EACH {
+            wire.next_of(HEADERS).await.expect("an answer");
+        }
+    }
+    let growth = own_bytes(member).saturating_sub(before);
+    assert!(growth < GROWTH_BYTES_MAX, "{growth} bytes");
 }
 
 #[tokio::test(flavor = "multi_thread")]
