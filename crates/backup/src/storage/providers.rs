@@ -107,7 +107,10 @@ fn google(
 ) -> Result<GoogleCloudStorageBuilder, Invalid> {
     environment.alias("GOOGLE_SERVICE_ACCOUNT", "SERVICE_ACCOUNT")?;
     let options = options.with_allow_http(true);
-    let mut builder = GoogleCloudStorageBuilder::new().with_client_options(options);
+    let mut builder = GoogleCloudStorageBuilder::new()
+        .with_client_options(options)
+        // Files are deleted one at a time, and not every server has the JSON API for many.
+        .with_disable_bulk_delete(true);
     for (key, value) in environment.settings::<GoogleConfigKey>("GOOGLE_")? {
         builder = builder.with_config(key, value);
     }

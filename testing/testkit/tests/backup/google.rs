@@ -25,7 +25,7 @@ use aws_lc_rs::signature::{RSA_PKCS1_2048_8192_SHA256, UnparsedPublicKey};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use ferrite_testkit::calls::put;
-use ferrite_testkit::{Cluster, Ports};
+use ferrite_testkit::{Cluster, Ports, wait_until};
 use http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use rcgen::KeyPair;
@@ -67,6 +67,7 @@ struct Storage {
     written: Mutex<HashSet<String>>,
     /// Number of refused writes.
     refused: AtomicU32,
+    deleted: AtomicU32,
 }
 
 impl Google {
@@ -80,6 +81,7 @@ impl Google {
             objects: S3ServiceBuilder::new(files).build(),
             written: Mutex::default(),
             refused: AtomicU32::new(0),
+            deleted: AtomicU32::new(0),
         });
         let port = Ports::take_until_exit();
         let shared = Arc::clone(&storage);
@@ -157,6 +159,9 @@ impl Storage {
                 "SlowDown",
                 "The object exceeded the rate limit for object mutation operations.",
             ));
+        }
+        if request.method() == Method::DELETE && request.uri().query().is_none() {
+            self.deleted.fetch_add(1, Ordering::Relaxed);
         }
         let sent = length(request.headers());
         let answer = self.objects.call(request.map(Body::from)).await?;
@@ -238,6 +243,20 @@ async fn a_backup_in_google_cloud_storage_can_be_restored() {
     compare(&backup, &witness);
     let refused = google.storage.refused.load(Ordering::Relaxed);
     assert!(refused > 0, "no write was repeated");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_files_are_deleted_through_the_xml_api() {
+    let (cluster, client) = one_member().await;
+    let google = Google::start(&cluster).await;
+    let backup = Backup::of(&cluster).at("gs://etcd", google.variables(&google.storage.key));
+    let backup = backup.with(&["--full-every=100ms", "--keep=1s"]);
+    let _running = backup.start().await;
+    wait_until("a file is deleted", || async {
+        put(&client, "k", "1").await;
+        google.storage.deleted.load(Ordering::Relaxed) > 0
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
