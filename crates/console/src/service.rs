@@ -187,7 +187,7 @@ fn text(status: StatusCode, text: impl Into<Bytes>) -> Response {
 
 fn redirect(path: &str) -> Response {
     let mut response = text(StatusCode::SEE_OTHER, "");
-    if let Ok(path) = HeaderValue::try_from(path) {
+    if let Ok(path) = HeaderValue::from_bytes(path.as_bytes()) {
         response.headers_mut().insert(LOCATION, path);
     }
     response

@@ -222,7 +222,7 @@ impl HttpClient {
             .uri(path)
             .header(http::header::HOST, url.authority());
         for (name, value) in headers {
-            builder = builder.header(*name, *value);
+            builder = builder.header(*name, value.as_bytes());
         }
         let request = builder.body(full_body(body))?;
         let work = async {

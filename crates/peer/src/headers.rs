@@ -125,7 +125,8 @@ pub(crate) struct OwnHeaders {
 
 impl OwnHeaders {
     pub(crate) fn new(config: &Config) -> OwnHeaders {
-        let value = |s: &str| HeaderValue::from_str(s).unwrap_or(HeaderValue::from_static(""));
+        let value =
+            |s: &str| HeaderValue::from_bytes(s.as_bytes()).unwrap_or(HeaderValue::from_static(""));
         let urls = config.local_peer_urls.join(",");
         OwnHeaders {
             from: value(&hex(config.member_id)),

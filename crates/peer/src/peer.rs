@@ -129,7 +129,7 @@ impl Peer {
             headers.insert(CLUSTER_ID, id);
         }
         match self.core.handler.introduction(self.id) {
-            Some(text) => builder.header(crate::headers::INTRODUCTION, text),
+            Some(text) => builder.header(crate::headers::INTRODUCTION, text.into_bytes()),
             None => builder,
         }
     }

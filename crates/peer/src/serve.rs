@@ -686,7 +686,8 @@ impl Server {
             let asked = request.headers();
             if asked.contains_key(headers::INTRODUCTION)
                 && let Some(from) = parse_hex(headers::text(asked, SERVER_FROM))
-                && let Some(Ok(text)) = core.handler.introduction(from).map(HeaderValue::try_from)
+                && let Some(text) = core.handler.introduction(from)
+                && let Ok(text) = HeaderValue::from_bytes(text.as_bytes())
             {
                 own.insert(headers::INTRODUCTION, text);
             }

@@ -110,7 +110,7 @@ async fn post(
         .header(http::header::HOST, url.authority())
         .header(http::header::CONTENT_TYPE, "application/json");
     for (name, value) in headers {
-        request = request.header(*name, *value);
+        request = request.header(*name, value.as_bytes());
     }
     let (parts, mut body) = conn
         .send(request.body(full_body(json))?)

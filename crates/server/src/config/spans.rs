@@ -262,7 +262,7 @@ fn headers(variables: &Variables<'_>, warnings: &mut Vec<String>) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in pairs(&variables.exporter("HEADERS").unwrap_or_default()) {
         let header = HeaderName::try_from(name.as_str());
-        match (header, HeaderValue::try_from(value)) {
+        match (header, HeaderValue::from_bytes(value.as_bytes())) {
             (Ok(name), Ok(mut value)) => {
                 value.set_sensitive(true);
                 headers.insert(name, value);
@@ -416,7 +416,7 @@ mod tests {
                 ("OTEL_RESOURCE_ATTRIBUTES", "service.name=no,zone=a%2Cb"),
                 (
                     "OTEL_EXPORTER_OTLP_HEADERS",
-                    "Authorization=Basic%20eA==, a b=c",
+                    "Authorization=Basic%20eA==, a b=c, team=%C3%A9quipe",
                 ),
                 ("OTEL_EXPORTER_OTLP_TIMEOUT", "250"),
             ],
@@ -435,6 +435,7 @@ mod tests {
             ]
         );
         assert_eq!(settings.collector.headers["authorization"], "Basic eA==");
+        assert_eq!(settings.collector.headers["team"], "équipe");
         assert!(!format!("{settings:?}").contains("eA=="));
         assert_eq!(settings.collector.timeout, Duration::from_millis(250));
         assert_eq!(warnings.len(), 1, "{warnings:?}");

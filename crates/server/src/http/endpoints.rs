@@ -110,7 +110,7 @@ pub fn redirect(method: &Method, path: &str, query: Option<&str>) -> Response<By
             .replace('\'', "&#39;");
         *response.body_mut() = format!("<a href=\"{escaped}\">Temporary Redirect</a>.\n\n").into();
     }
-    if let Ok(to) = HeaderValue::from_str(&to) {
+    if let Ok(to) = HeaderValue::from_bytes(to.as_bytes()) {
         response.headers_mut().insert(LOCATION, to);
     }
     response

@@ -280,7 +280,7 @@ async fn stream(
 fn error(code: i32, message: &str, headers: &HeaderMap) -> Response<Body> {
     let mut response = refusing(code, error_body(code, message), headers, true);
     if code == i32::from(Code::Unauthenticated)
-        && let Ok(message) = HeaderValue::from_str(message)
+        && let Ok(message) = HeaderValue::from_bytes(message.as_bytes())
     {
         response.headers_mut().insert(WWW_AUTHENTICATE, message);
     }
