@@ -7,7 +7,12 @@ use crate::error::{Error, Result};
 use crate::procstat::field;
 
 /// The functions by which Rust reaches the allocator.
-const ALLOCATORS: [&str; 3] = [
+const ALLOCATORS: [&str; 8] = [
+    "mi_wmalloc_small",
+    "mi_wzalloc_small",
+    "mi_malloc",
+    "mi_zalloc",
+    "mi_realloc",
     "mi_malloc_aligned",
     "mi_zalloc_aligned",
     "mi_realloc_aligned",

@@ -483,10 +483,23 @@ pub async fn taken(endpoint: &str) -> Vec<Told> {
     told
 }
 
+/// Go's protobuf library writes a space after each comma of JSON or none, depending on a hash of the program.
+fn without_spaces_after_commas(json: &str) -> String {
+    let (mut result, mut is_in_string, mut is_escaped) = (String::new(), false, false);
+    for c in json.chars() {
+        if c != ' ' || is_in_string || !result.ends_with(',') {
+            result.push(c);
+        }
+        is_in_string ^= c == '"' && !is_escaped;
+        is_escaped = c == '\\' && !is_escaped;
+    }
+    result
+}
+
 /// Removes values that differ from member to member, and spaces that differ from build to build.
 pub fn masked(body: &str) -> String {
     // Go's protobuf library writes one or the other space, depending on a hash of the program.
-    let mut body = body.replace('\u{a0}', " ");
+    let mut body = without_spaces_after_commas(&body.replace('\u{a0}', " "));
     for name in [
         "cluster_id",
         "member_id",
