@@ -54,6 +54,8 @@ image() {
     cp -L "$@" "$work/layer/usr/local/bin"
     cp -L "${utilities[@]}" "$work/layer/bin"
     libraries "$@" "${utilities[@]}" "$TOOLS/servers/kube-apiserver" | xargs cp -L --parents -t "$work/layer"
+    # A compiler outside the distribution keeps its runtime in a directory that only this cache names.
+    cp /etc/ld.so.cache "$work/layer/etc"
     echo 'hosts: files dns' > "$work/layer/etc/nsswitch.conf"
     echo 'root:x:0:0::/:/bin/sh' > "$work/layer/etc/passwd"
     echo 'root:x:0:' > "$work/layer/etc/group"
