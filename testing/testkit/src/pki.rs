@@ -39,6 +39,11 @@ pub struct CertParams {
     servers_only: bool,
 }
 
+/// A key on P-256. With the library's default, P-384, a handshake of etcd 3.5.1 on a busy machine takes seconds.
+fn new_key() -> KeyPair {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key can be made")
+}
+
 impl CertParams {
     /// A certificate for these host names and addresses, valid for servers and clients.
     #[must_use]
@@ -109,7 +114,7 @@ impl Pki {
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate().expect("a key can be made");
+        let key = new_key();
         let cert = params.self_signed(&key).expect("an authority can be made");
         write(&dir.join(format!("{name}.pem")), cert.pem());
         Pki {
@@ -162,7 +167,7 @@ impl Pki {
         if wanted.servers_only {
             params.extended_key_usages.pop();
         }
-        let key = KeyPair::generate().expect("a key can be made");
+        let key = new_key();
         // Unique enough for tests. The highest bit is 0, so that the DER encoding adds no byte.
         let bytes: [u8; 8] = key.public_key_raw()[1..9]
             .try_into()
