@@ -978,6 +978,8 @@ async fn a_port_is_shared_only_with_reuse_port() {
     let address = wire::address(cluster.member(0).endpoint()).to_owned();
     let address: std::net::SocketAddr = address.parse().expect("an address");
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
+    // Closed connections of an earlier test may still hold the port.
+    socket.set_reuse_address(true).expect("the option");
     socket.set_reuse_port(true).expect("the option");
     socket.bind(&address.into()).expect("bound");
     socket.listen(1).expect("listens");
@@ -994,6 +996,7 @@ async fn a_port_is_shared_only_with_reuse_port() {
     for url in [cluster.member(0).endpoint(), cluster.member(0).peer_url()] {
         let address: std::net::SocketAddr = wire::address(url).parse().expect("an address");
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
+        socket.set_reuse_address(true).expect("the option");
         socket.set_reuse_port(true).expect("the option");
         socket.bind(&address.into()).expect("bound");
         held.push(socket);
