@@ -139,6 +139,7 @@ pub(crate) fn provider(names: &[String]) -> Result<CryptoProvider, TlsError> {
     provider
         .cipher_suites
         .sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    crate::key_exchange::offer_p384_last(&mut provider);
     if !names.is_empty() {
         let allowed = suites(names)?;
         provider

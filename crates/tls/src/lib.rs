@@ -17,6 +17,7 @@ mod failure;
 mod go_errors;
 mod handshake;
 mod info;
+mod key_exchange;
 mod load;
 mod member;
 mod san;

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{NamedGroup, ServerConfig};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::LazyConfigAcceptor;
 
@@ -22,7 +22,7 @@ use crate::load::CaCerts;
 use crate::san::{self, ReverseLookup};
 use crate::verify::{ClientVerifier, ClientVerifierConfig, VerifyFailure};
 use crate::x509::{Certificate, Names};
-use crate::{cipher_suites, go_errors, load};
+use crate::{cipher_suites, go_errors, key_exchange, load};
 
 /// Time limit for a handshake. A silent client occupies a file descriptor until then.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -163,7 +163,7 @@ impl ServerTls {
             hosts: ferrite_net::HostsFile::default(),
             matches: san::Matches::default(),
         };
-        tls.config(&Arc::default())?;
+        tls.config(&Arc::default(), &[])?;
         Ok(tls)
     }
 
@@ -260,7 +260,8 @@ impl ServerTls {
             .unwrap_or_default()
             .clone_into(server_name);
         let failure = Arc::new(VerifyFailure::default());
-        let config = match self.config(&failure) {
+        let groups = start.client_hello().named_groups().unwrap_or_default();
+        let config = match self.config(&failure, groups) {
             Ok(config) => config,
             Err(error) => return Err(Rejected::because(server_name, error.to_string())),
         };
@@ -292,10 +293,15 @@ impl ServerTls {
         }
     }
 
-    /// Builds the configuration for one handshake.
-    fn config(&self, failure: &Arc<VerifyFailure>) -> Result<ServerConfig, TlsError> {
+    /// Builds the configuration for one handshake with a client that offers these groups.
+    fn config(
+        &self,
+        failure: &Arc<VerifyFailure>,
+        groups: &[NamedGroup],
+    ) -> Result<ServerConfig, TlsError> {
         let material = self.current();
-        let builder = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
+        let provider = key_exchange::in_order_of_client(&self.provider, groups);
+        let builder = ServerConfig::builder_with_provider(Arc::new(provider))
             .with_protocol_versions(&cipher_suites::versions(
                 self.info.min_version,
                 self.info.max_version,

@@ -624,3 +624,54 @@ async fn closed_and_broken_connections_get_gos_errors() {
     let broken = after_a_word(true).await.expect_err("a break");
     assert_eq!(broken.to_string(), "unexpected EOF");
 }
+
+#[tokio::test]
+async fn a_server_takes_the_first_group_of_the_client_in_one_round_trip() {
+    use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
+    use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+    use rustls::version::{TLS12, TLS13};
+
+    let tls_files = tls_files();
+    let server = tls(&tls_files.server());
+    let mut roots = rustls::RootCertStore::empty();
+    let ca = CertificateDer::from_pem_file(tls_files.pki.ca()).expect("a certificate");
+    roots.add(ca).expect("a CA");
+    for (version, offered, expected) in [
+        (&TLS13, vec![X25519, SECP256R1, SECP384R1], X25519),
+        (
+            &TLS13,
+            vec![SECP256R1, SECP384R1, X25519MLKEM768],
+            SECP256R1,
+        ),
+        (&TLS13, vec![X25519MLKEM768, X25519], X25519MLKEM768),
+        (&TLS13, vec![X25519MLKEM768], X25519MLKEM768),
+        (&TLS13, vec![SECP384R1], SECP384R1),
+        (&TLS12, vec![X25519MLKEM768, X25519, SECP384R1], X25519),
+    ] {
+        let case = format!("{version:?} {offered:?}");
+        let provider = rustls::crypto::CryptoProvider {
+            kx_groups: offered,
+            ..rustls::crypto::aws_lc_rs::default_provider()
+        };
+        let config = rustls::ClientConfig::builder_with_provider(provider.into())
+            .with_protocol_versions(&[version])
+            .expect("a version")
+            .with_root_certificates(roots.clone())
+            .with_no_client_auth();
+        let client = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config));
+        let (client_end, server_end) = tokio::io::duplex(64 << 10);
+        let name = "localhost".try_into().expect("a name");
+        let (accepted, connected) =
+            tokio::join!(server.accept(server_end), client.connect(name, client_end));
+        accepted.expect(&case);
+        let stream = connected.expect(&case);
+        let session = stream.get_ref().1;
+        let group = session.negotiated_key_exchange_group().expect("a group");
+        assert_eq!(group.name(), expected.name(), "{case}");
+        assert_eq!(
+            session.handshake_kind(),
+            Some(rustls::HandshakeKind::Full),
+            "{case}"
+        );
+    }
+}
