@@ -420,6 +420,8 @@ mod tests {
             quote("\u{a0}\u{200b}\u{feff}\u{e000}".as_bytes()),
             r#""\u00a0\u200b\ufeff\ue000""#
         );
+        // Unicode 17 does not assign this character.
+        assert_eq!(quote("\u{20c3}".as_bytes()), r#""\u20c3""#);
         assert_eq!(quote("\u{e0001}".as_bytes()), r#""\U000e0001""#);
         assert_eq!(quote("e\u{301}\u{301}".as_bytes()), "\"e\u{301}\u{301}\"");
         assert_eq!(quote("\u{fffd}".as_bytes()), "\"\u{fffd}\"");
