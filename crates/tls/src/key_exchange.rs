@@ -1,7 +1,7 @@
 //! Chooses the group of the key exchange.
 //!
-//! The library prefers P-384 to X25519 and P-256. Few clients begin with P-384, so the others would need a second round trip.
-//! It is also slow in the Go of etcd 3.5.
+//! rustls prefers P-384 to X25519 and P-256. Most clients send no key share for P-384, so that choice costs them a second round
+//! trip. P-384 is also slow in etcd 3.5.
 
 use rustls::NamedGroup;
 use rustls::crypto::CryptoProvider;
@@ -16,22 +16,28 @@ pub(crate) fn in_order_of_client(
     provider: &CryptoProvider,
     offered: &[NamedGroup],
 ) -> CryptoProvider {
-    let known = |name: &NamedGroup| {
-        provider
-            .kx_groups
-            .iter()
-            .find(|group| group.name() == *name)
-    };
-    let mut kx_groups = Vec::new();
-    for group in offered.iter().filter_map(known) {
-        kx_groups.push(*group);
-        // TLS 1.2 has no post-quantum group, so one other group must stay.
-        if !group.name().post_quantum_secure() {
-            return CryptoProvider {
-                kx_groups,
-                ..provider.clone()
-            };
-        }
+    let mut provider = provider.clone();
+    let groups = &mut provider.kx_groups;
+    // TLS 1.2 has no post-quantum group, so the client's first other group must stay too.
+    let last_kept = offered.iter().position(|name| {
+        !name.post_quantum_secure() && groups.iter().any(|group| group.name() == *name)
+    });
+    if let Some(last_kept) = last_kept {
+        groups.retain(|group| offered[..=last_kept].contains(&group.name()));
     }
-    provider.clone()
+    provider
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// rustls compares each group of the client with each group of the server.
+    #[test]
+    fn a_client_that_repeats_a_group_does_not_lengthen_the_list_of_the_server() {
+        let mut offered = vec![NamedGroup::X25519MLKEM768; 10_000];
+        offered.push(NamedGroup::X25519);
+        let all = rustls::crypto::aws_lc_rs::default_provider();
+        assert_eq!(in_order_of_client(&all, &offered).kx_groups.len(), 2);
+    }
 }

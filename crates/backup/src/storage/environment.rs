@@ -24,7 +24,7 @@ const SERVERS: [&str; 7] = [
     "_AUTHORITY_HOST",
 ];
 
-/// Settings of `object_store` that are ignored, as in a profile. This one would lead an existing backup to another host.
+/// Variables that `object_store` knows, but does not get. A dual-stack endpoint would move an existing backup to another host.
 const IGNORED: [&str; 1] = ["AWS_USE_DUALSTACK_ENDPOINT"];
 
 /// Variables with their values, without surrounding white space. An empty variable is not set.
