@@ -7,7 +7,9 @@ use std::os::fd::AsRawFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::SocketAddr;
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
+use std::process::Command;
 
 /// Takes the write lock on a whole file without waiting: an open-file-description lock, as etcd does. Closing the file
 /// releases the lock.
@@ -69,6 +71,35 @@ pub fn find_process(argument: &str) -> Option<u32> {
                 .any(|word| word == argument.as_bytes())
                 .then_some(id)
         })
+}
+
+/// Returns the ID of each process that has not ended, and the ID of its parent.
+#[must_use]
+pub fn process_parents() -> Vec<(u32, u32)> {
+    let parse = |process: std::fs::DirEntry| {
+        let id = process.file_name().to_str()?.parse().ok()?;
+        let stat = std::fs::read(process.path().join("stat")).ok()?;
+        // The state and the parent follow the program's name, which is in parentheses and may contain any bytes.
+        let fields = stat.rsplit(|byte| *byte == b')').next()?;
+        let mut fields = str::from_utf8(fields).ok()?.split_ascii_whitespace();
+        fields.next().filter(|state| *state != "Z")?;
+        Some((id, fields.next()?.parse().ok()?))
+    };
+    let processes = std::fs::read_dir("/proc").into_iter().flatten();
+    processes.flatten().filter_map(parse).collect()
+}
+
+/// Makes the kernel send SIGTERM to the command when the thread that starts it ends, for whatever reason.
+pub fn terminate_with_parent(command: &mut Command) {
+    use rustix::process::{Signal, set_parent_process_death_signal};
+    // SAFETY: the closure runs between fork and exec. It makes one system call, and neither allocates nor takes a lock.
+    unsafe {
+        command.pre_exec(|| {
+            // A sandbox may forbid the call. The command then runs without it.
+            let _refused = set_parent_process_death_signal(Some(Signal::TERM));
+            Ok(())
+        });
+    }
 }
 
 /// Returns the memory of the machine in bytes.

@@ -64,6 +64,26 @@ pub fn find_process(argument: &str) -> Option<u32> {
         })
 }
 
+/// Returns the ID of each process that has not ended, and the ID of its parent.
+#[must_use]
+pub fn process_parents() -> Vec<(u32, u32)> {
+    let listed = Command::new("/bin/ps")
+        .args(["-axo", "state=,pid=,ppid="])
+        .output();
+    let listed = listed.map(|listed| listed.stdout).unwrap_or_default();
+    String::from_utf8_lossy(&listed)
+        .lines()
+        .filter_map(|line| {
+            let mut fields = line.split_ascii_whitespace();
+            fields.next().filter(|state| !state.starts_with('Z'))?;
+            Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
+        })
+        .collect()
+}
+
+/// Does nothing: macOS has no signal for the end of a parent.
+pub fn terminate_with_parent(_command: &mut Command) {}
+
 /// Returns the memory of the machine in bytes.
 #[must_use]
 pub fn machine_memory() -> Option<u64> {
