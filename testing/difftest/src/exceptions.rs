@@ -364,6 +364,39 @@ pub(crate) fn apply_exceptions(
         .collect()
 }
 
+/// KV-05: etcd applies a limit before it sorts, unless the request has an order. Returns the call for etcd, with the ascending order
+/// that Ferrite assumes.
+pub(crate) fn with_explicit_order(call: &Call) -> Call {
+    fn in_range(request: &mut pb::RangeRequest) {
+        if request.sort_order == 0 && request.sort_target != 0 && request.limit > 0 {
+            request.sort_order = pb::range_request::SortOrder::Ascend as i32;
+        }
+    }
+    fn in_txn(request: &mut pb::TxnRequest) {
+        for op in request.success.iter_mut().chain(&mut request.failure) {
+            match &mut op.request {
+                Some(Request::RequestRange(range)) => in_range(range),
+                Some(Request::RequestTxn(txn)) => in_txn(txn),
+                _ => {}
+            }
+        }
+    }
+    let mut call = call.clone();
+    match &mut call {
+        Call::Range(request) => in_range(request),
+        Call::Txn(request) => in_txn(request),
+        // A stream refuses the order, so a plain range stands in for it.
+        Call::Streamed(request) if !sorted(request) && !filtered(request) => {
+            in_range(request);
+            if sorted(request) {
+                return Call::Range(request.clone());
+            }
+        }
+        _ => {}
+    }
+    call
+}
+
 /// The output of watchers, by watch ID.
 pub(crate) type WatchOutput = BTreeMap<i64, Vec<WatchItem>>;
 

@@ -304,9 +304,10 @@ impl Pair {
     pub(crate) async fn both(&mut self, step: &Step) -> (Answer, Answer) {
         self.asked += 1;
         self.users |= step.call.is_about_users();
+        let for_etcd = exceptions::with_explicit_order(&step.call);
         let (mut ferrite, mut etcd) = tokio::join!(
             self.ferrite.call(step.client, &step.call),
-            self.etcd.call(step.client, &step.call)
+            self.etcd.call(step.client, &for_etcd)
         );
         self.settle(&step.call, &mut ferrite, &mut etcd);
         (ferrite, etcd)

@@ -56,10 +56,10 @@ impl Plan {
 
     /// Most pairs that are taken from the index after the filter. Of these, the sort and the limit choose.
     pub fn candidates_max(&self) -> usize {
-        // One more than the limit shows whether the range has more. Without a sort order, etcd sorts only those.
-        match !self.is_sorted() || (self.has_default_order && !self.is_filtered()) {
-            true => self.limit.saturating_add(1),
-            false => usize::MAX,
+        // One more than the limit shows whether the range has more. A sort must see all pairs.
+        match self.is_sorted() {
+            true => usize::MAX,
+            false => self.limit.saturating_add(1),
         }
     }
 

@@ -9,6 +9,9 @@ use crate::error::Error;
 use crate::range::{RangeOptions, RangeResult};
 use crate::store::Store;
 
+/// Most keys of a streamed range with a sort target. The stream holds them all, and sorts them without a pause.
+const CHUNK_SORT_KEYS_MAX: i64 = 1_000;
+
 /// Executes a range on the current state.
 ///
 /// # Errors
@@ -25,21 +28,34 @@ pub fn range(store: &Store, request: &RangeRequest) -> Result<RangeResponse, Req
 /// set, after the key-value pair that reaches `bytes_max` (0: no limit).
 ///
 /// # Errors
-/// The same as for [`range`].
+/// The same as for [`range`], and [`RequestError::StreamSort`] if the range needs a sort and does not fit into one chunk.
 pub fn range_chunk(
     store: &Store,
     request: &RangeRequest,
     bytes_max: usize,
 ) -> Result<RangeResponse, RequestError> {
+    let is_sorted = Plan::of(request).is_sorted();
     retry_if_compacted(store, request.revision, || {
-        execute(request, |options| {
+        let mut is_partial = false;
+        let response = execute(request, |options| {
             let options = RangeOptions {
+                limit: if is_sorted {
+                    CHUNK_SORT_KEYS_MAX + 1
+                } else {
+                    options.limit
+                },
                 skip_total: true,
                 bytes_max,
                 ..options
             };
-            store.range(&request.key, &request.range_end, options)
-        })
+            let found = store.range(&request.key, &request.range_end, options)?;
+            is_partial = found.truncated || found.kvs.len() as i64 > CHUNK_SORT_KEYS_MAX;
+            Ok(found)
+        })?;
+        match is_sorted && is_partial {
+            true => Err(RequestError::StreamSort),
+            false => Ok(response),
+        }
     })
 }
 

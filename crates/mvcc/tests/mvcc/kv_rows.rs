@@ -304,7 +304,7 @@ fn kv03_04_05_06_39_ranges_are_limited_filtered_and_sorted() {
         (sorted(SortTarget::Value, Descend, 0), "acb", false),
         (sorted(SortTarget::Value, Ascend, 0), "bca", false),
         (sorted(SortTarget::Mod, SortOrder::None, 0), "bca", false),
-        // A sort target without an order: the limit applies before the result is sorted.
+        // A sort target without an order: the result is ascending, and the limit applies after the sort.
         (sorted(SortTarget::Version, SortOrder::None, 1), "b", true),
         (sorted(SortTarget::Value, SortOrder::None, 1), "b", true),
         (sorted(SortTarget::Mod, Descend, 1), "a", true),
@@ -683,7 +683,7 @@ fn kv24_read_only_transactions_need_no_log_entry() {
         }))
     };
     let table = [
-        (then(vec![]), true, true),
+        (then(vec![]), true, false),
         (txn(vec![get(true)], vec![get(true)]), true, true),
         (txn(vec![get(true)], vec![get(false)]), true, false),
         (txn(vec![get(true)], vec![put_op("a")]), false, false),

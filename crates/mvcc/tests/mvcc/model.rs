@@ -77,20 +77,11 @@ impl Model {
         if r.count_only {
             return Ok(response);
         }
-        let filtered = r.min_mod_revision != 0
-            || r.max_mod_revision != 0
-            || r.min_create_revision != 0
-            || r.max_create_revision != 0;
         let limit = if r.limit > 0 {
             r.limit as usize
         } else {
             usize::MAX - 1
         };
-        // In key order and without filters, the store reads only one pair more than the limit. The same applies
-        // to a request with a sort target but no order, which is sorted afterwards.
-        if !filtered && (r.sort_order == 0 || (r.sort_order == 1 && r.sort_target == 0)) {
-            kvs.truncate(limit + 1);
-        }
         kvs.retain(|kv| {
             (r.min_mod_revision == 0 || kv.mod_revision >= r.min_mod_revision)
                 && (r.max_mod_revision == 0 || kv.mod_revision <= r.max_mod_revision)

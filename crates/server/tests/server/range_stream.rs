@@ -373,7 +373,8 @@ async fn a_sort_target_without_an_order_is_accepted_for_one_message() {
         limit: 5,
         ..by_value.clone()
     };
-    assert_eq!(merged(pieces(&client, limited).await.unwrap()).count, 9);
+    let got = merged(pieces(&client, limited.clone()).await.unwrap());
+    assert_eq!((got.count, &got.kvs[0].key[..]), (9, &b"k/8"[..]));
     put_all(
         &client,
         (9..30).map(|n| requests::put(format!("k/{n}"), "0")),
@@ -381,6 +382,15 @@ async fn a_sort_target_without_an_order_is_accepted_for_one_message() {
     .await;
     assert_eq!(
         refused(&client, by_value).await,
+        (Code::Unimplemented, sort.to_owned())
+    );
+    // A limit chooses among all keys, or the request is refused.
+    let got = merged(pieces(&client, limited.clone()).await.unwrap());
+    assert_eq!((got.count, &got.kvs[0].key[..]), (30, &b"k/10"[..]));
+    let many = (30..1_001).map(|n| requests::put(format!("k/{n}"), "0"));
+    put_all(&client, many).await;
+    assert_eq!(
+        refused(&client, limited).await,
         (Code::Unimplemented, sort.to_owned())
     );
 }

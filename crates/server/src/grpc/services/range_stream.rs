@@ -130,7 +130,11 @@ impl RangeChunks {
         };
         let (shared, request) = (Arc::clone(store), self.request.clone());
         let read = move || kv::range_chunk(&shared, &request, bytes_max);
-        let found = device_reads::read(read, || self.budget.keep_for_work(bytes_max)).await?;
+        let found = match device_reads::read(read, || self.budget.keep_for_work(bytes_max)).await {
+            // The range may fit into a message of the full size.
+            Err(RequestError::StreamSort) if !has_room => return Ok(None),
+            found => found?,
+        };
         let size = found.encoded_len();
         if size > LARGE_BYTES && !has_room {
             return Ok(None);

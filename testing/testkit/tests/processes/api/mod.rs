@@ -8,4 +8,5 @@ mod known_bugs;
 mod leases;
 mod repeated_locks;
 pub mod slow_apply;
+mod sorted_limits;
 mod watch_guarantees;
