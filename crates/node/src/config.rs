@@ -57,6 +57,8 @@ pub struct Config {
     pub max_txn_ops: usize,
     /// Longest time between two commits of the database file.
     pub batch_interval: Duration,
+    /// Time without a write after which a commit is due earlier.
+    pub batch_pause: Option<Duration>,
     /// Number of changes that triggers a commit at once.
     pub batch_limit: usize,
     /// `.snap` files to keep; 0 for all.
@@ -306,6 +308,7 @@ pub(crate) mod tests {
             max_request_bytes: 1 << 20,
             max_txn_ops: 128,
             batch_interval: Duration::from_millis(100),
+            batch_pause: None,
             batch_limit: 10_000,
             max_snapshots: 5,
             max_wals: 5,

@@ -69,6 +69,7 @@ pub fn config() -> Config {
         max_request_bytes: 1 << 20,
         max_txn_ops: 128,
         batch_interval: TICK,
+        batch_pause: None,
         batch_limit: 20,
         max_snapshots: 2,
         max_wals: 2,

@@ -529,6 +529,7 @@ pub fn config(member_index: usize, initial_cluster: String, plan: &Plan) -> Conf
         max_request_bytes: 1 << 20,
         max_txn_ops: 128,
         batch_interval: Duration::from_micros(plan.batch_interval_us),
+        batch_pause: None,
         batch_limit: 10_000,
         max_snapshots: 2,
         max_wals: 2,

@@ -62,8 +62,11 @@ pub const WATCH_TURN_BYTES: usize = 1 << 20;
 /// The limit adds at most 100 wake-ups a second.
 pub const PUT_RUN_MAX: Duration = Duration::from_millis(10);
 
-/// The default of `--backend-batch-interval`. The log has every write, so a commit of the database only shortens the next start.
+/// The default of `--backend-batch-interval`. The log has every write, so a member needs a commit of the database only to shorten its next start.
 pub const BATCH_INTERVAL: Duration = Duration::from_secs(10);
+/// Without that flag, a commit follows the last write after this time, because scripts copy the database file. A script that waits a
+/// second gets every write. A shorter time would cost a commit for each write at a few writes a second.
+pub const BATCH_PAUSE: Duration = Duration::from_millis(500);
 /// A commit is due when its entries have taken this long to apply. A start applies at most two such batches again.
 pub const REPLAY_TIME_MAX: Duration = Duration::from_millis(250);
 /// Election timeouts for which the apply stage may wait for the database. A commit has two

@@ -141,6 +141,7 @@ pub fn assemble<R>(
         ApplyParams {
             snap_dir: config.snap_dir(),
             batch_interval: config.batch_interval,
+            batch_pause: config.batch_pause,
             batch_limit: config.batch_limit,
             batch_bytes: config.budget().batch_bytes(),
             buffer_bytes_max: config.budget().buffer_bytes(),

@@ -148,6 +148,8 @@ pub struct Params {
     pub snap_dir: PathBuf,
     /// Longest time between two commits.
     pub batch_interval: Duration,
+    /// Time without a write after which a commit is due earlier.
+    pub batch_pause: Option<Duration>,
     /// Number of changes that closes a batch at once.
     pub batch_limit: usize,
     /// Size in bytes that closes a batch at once.
@@ -210,6 +212,8 @@ pub struct ApplyStage {
     held: VecDeque<Input>,
     /// When the buffered changes must be passed to the commit stage.
     freeze_at: Option<Instant>,
+    /// When they are passed earlier, unless another change comes first.
+    pause_ends_at: Option<Instant>,
     /// The bytes of the entries since the last batch, which stay in memory, and the time that a start would take to apply them.
     replay: (usize, Duration),
     /// Whether the commit stage is writing a batch.
@@ -248,6 +252,7 @@ impl ApplyStage {
             waiting: BlockedOn::Nothing,
             held: VecDeque::new(),
             freeze_at: Some(now),
+            pause_ends_at: None,
             replay: Default::default(),
             committing: false,
             compaction,
@@ -301,7 +306,7 @@ impl ApplyStage {
         let freeze = if self.committing {
             None
         } else {
-            self.freeze_at
+            self.freeze_deadline()
         };
         match (freeze, self.compaction.deadline()) {
             (Some(a), Some(b)) => Some(a.min(b)),
@@ -364,7 +369,7 @@ impl ApplyStage {
         if matches!(self.waiting, BlockedOn::Install { .. }) {
             return effects;
         }
-        if self.freeze_at.is_some_and(|at| at <= now) {
+        if self.freeze_deadline().is_some_and(|at| at <= now) {
             self.freeze(now, &mut effects);
         }
         if self.compaction.is_batch_due(self.applier.store(), now) {
@@ -691,7 +696,12 @@ impl ApplyStage {
         effects.leases.push(change);
     }
 
+    fn freeze_deadline(&self) -> Option<Instant> {
+        (self.freeze_at).map(|at| self.pause_ends_at.map_or(at, |end| end.min(at)))
+    }
+
     fn dirty(&mut self, now: Instant) {
+        self.pause_ends_at = self.params.batch_pause.map(|pause| now + pause);
         if self.freeze_at.is_none() {
             self.freeze_at = Some(now + self.params.batch_interval);
         }
@@ -740,7 +750,7 @@ impl ApplyStage {
             rare_branch!("a flush waits for an installation");
             return;
         }
-        self.freeze_at = None;
+        (self.freeze_at, self.pause_ends_at) = (None, None);
         let progress = self.applier.progress();
         if progress == self.frozen_position && self.applier.backend().live().0 == 0 {
             self.waiters.begin_commit();

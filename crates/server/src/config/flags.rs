@@ -250,7 +250,7 @@ pub const FLAGS: &[Flag] = &[
         Kind::Duration,
         "0s",
         MEMBER,
-        "Maximum time between commits of the database file; 0 means 10s.",
+        "Maximum time between commits of the database file; 0 means 10s, or 500ms after the last write.",
     ),
     flag(
         "auto-compaction-mode",

@@ -34,6 +34,7 @@ use ferrite_auth::password;
 use ferrite_net::HostsFile;
 use ferrite_node::background::versions;
 use ferrite_node::config::Retention;
+use ferrite_node::pacing::constants::{BATCH_INTERVAL, BATCH_PAUSE};
 use ferrite_node::{Config as NodeConfig, MaintenanceConfig};
 use ferrite_peer::Dialer;
 
@@ -473,9 +474,9 @@ fn node_config(
 ) -> Result<NodeConfig, ConfigError> {
     let tick_ms = values.unsigned("heartbeat-interval");
     let election_ms = values.unsigned("election-timeout");
-    let batch_interval = match values.duration("backend-batch-interval") {
-        Duration::ZERO => ferrite_node::pacing::constants::BATCH_INTERVAL,
-        other => other,
+    let (batch_interval, batch_pause) = match values.duration("backend-batch-interval") {
+        Duration::ZERO => (BATCH_INTERVAL, Some(BATCH_PAUSE)),
+        other => (other, None),
     };
     let or = |name: &str, default: u64| match values.unsigned(name) {
         0 => default,
@@ -502,6 +503,7 @@ fn node_config(
         max_request_bytes: size("max-request-bytes"),
         max_txn_ops: size("max-txn-ops"),
         batch_interval,
+        batch_pause,
         // A negative limit commits after every change.
         batch_limit: match values.signed("backend-batch-limit") {
             0 => 10_000,

@@ -29,6 +29,7 @@ pub fn config(data_dir: &Path) -> Config {
         max_request_bytes: 1 << 20,
         max_txn_ops: 128,
         batch_interval: Duration::from_millis(10),
+        batch_pause: None,
         batch_limit: 10_000,
         max_snapshots: 5,
         max_wals: 5,
