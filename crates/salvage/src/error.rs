@@ -5,6 +5,10 @@ use std::path::{Path, PathBuf};
 
 use ferrite_cli::go_text;
 
+/// The way out if the log of a restored database cannot be used.
+const WITHOUT_LOG: &str =
+    "To give those writes up, copy the file to another directory, and restore the copy";
+
 /// An error while working with files.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -69,6 +73,25 @@ pub enum Error {
         /// The hash of the file's content.
         found: [u8; 32],
     },
+    /// The log beside the database of a member is in use or damaged, or does not continue it.
+    #[error("{} may lack the last writes, and the log beside it cannot be applied: {reason}. If the member runs, use etcdctl snapshot save. {WITHOUT_LOG}", database.display())]
+    SourceLog {
+        /// The file to restore.
+        database: PathBuf,
+        /// What is wrong with the log.
+        reason: String,
+    },
+    /// The data directory of that database has no log.
+    #[error("{} may lack the last writes, and {} has no log. If the member had --wal-dir, make that path a symbolic link to it. {WITHOUT_LOG}", database.display(), dir.display())]
+    SourceLogMissing {
+        /// The file to restore.
+        database: PathBuf,
+        /// The usual directory of the log.
+        dir: PathBuf,
+    },
+    /// The log has writes that the database lacks, and the new cluster has several members.
+    #[error("{} lacks the last writes of the log beside it, so the members could differ. Make a complete file first: etcdutl snapshot restore {} --skip-hash-check --bump-revision=0 --data-dir complete. Then restore complete/member/snap/db on every member", .0.display(), .0.display())]
+    SourceLogAhead(PathBuf),
     /// The target data directory already exists.
     #[error("data-dir {} not empty or could not be read", quoted(.0))]
     DataDirExists(PathBuf),

@@ -4,20 +4,23 @@
 //! the last step. If the command fails, it deletes what it created, so that it can be repeated. After a crash there
 //! is no incomplete `member`. The snapshot file is only read.
 
+mod revision;
+mod source_log;
+
 use std::fs::{DirBuilder, DirEntry, File, OpenOptions, Permissions};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{ErrorKind, Read, Seek, Write};
 use std::ops::ControlFlow;
 use std::os::unix::fs::{DirBuilderExt, DirEntryExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use ferrite_bolt::{Db, Opening, Options, WriteTx};
 use ferrite_cli::progress::{Progress, Unit};
 use ferrite_membership::bootstrap::{BOOTSTRAP_TERM, conf_change_for_bootstrap};
 use ferrite_membership::initial::{check_url, same_urls, verify_bootstrap};
 use ferrite_membership::{Cluster, bucket, parse_initial_cluster, v2store};
-use ferrite_mvcc::schema::{self, Bucket, BucketKey, Revision};
+use ferrite_mvcc::schema::{self, Bucket, Revision};
 use ferrite_proto::etcdserverpb::Metadata;
 use ferrite_proto::raftpb::{ConfState, HardState, Snapshot, SnapshotMetadata};
 use ferrite_proto::{LogIndex, MemberId, walpb};
@@ -28,7 +31,9 @@ use sha2::{Digest, Sha256};
 use crate::error::Error;
 use crate::file;
 use crate::log::{self, Field};
-use crate::verify::{bad_revision, revision};
+use crate::verify::{self, bad_revision};
+pub use revision::{DEFAULT_BUMP, raised};
+use source_log::SourceLog;
 
 /// Length of the hash at the end of a snapshot file.
 pub const HASH_BYTES: u64 = 32;
@@ -36,8 +41,6 @@ pub const HASH_BYTES: u64 = 32;
 pub const SECTOR_BYTES: u64 = 512;
 /// Size of the copy buffer in bytes.
 const COPY_BYTES: usize = 1 << 20;
-/// Upper limit for revisions. A file with a higher one is considered damaged.
-const REVISION_LIMIT: i64 = i64::MAX / 2;
 /// Lock timeout for the new files, which no other process uses.
 const NO_WAIT: Duration = Duration::from_secs(1);
 
@@ -65,6 +68,8 @@ pub struct Restore {
     pub is_prepared: bool,
     /// Number of revisions to skip. The skipped ones are marked as compacted. 0 skips none.
     pub bump_revision: u64,
+    /// The time, if the operator has named no amount. A cluster of one then gets its revision from the clock.
+    pub now: Option<SystemTime>,
     /// How the files are written.
     pub output: Output,
 }
@@ -254,6 +259,10 @@ impl Restore {
     fn build(&self, site: &StagingPaths, source: File, cluster: &Cluster) -> Result<(), Error> {
         let snap_dir = site.member.join("snap");
         let named = snap_dir.join("db");
+        let log = match self.skip_hash_check && !self.is_prepared {
+            true => SourceLog::beside(&self.snapshot)?,
+            false => None,
+        };
         let (database, db) = if self.is_prepared {
             let db = Db::open_file(&source, Options::default());
             (&self.snapshot, db.map_err(Error::database(&self.snapshot))?)
@@ -264,6 +273,11 @@ impl Restore {
         };
         self.check_structure(&db)?;
         drop(db);
+        if let Some(log) = log {
+            let count = log.apply_to(&named, cluster.members.len())?;
+            let count = Field::Number(i64::try_from(count).unwrap_or(i64::MAX));
+            self.log("applied the log beside the database", &[("entries", count)]);
+        }
         // The pages are compared with the file's stamp, and the commit below gets a new one. So later damage is noticed at the first start.
         let opening = match self.is_prepared {
             true => Opening::in_file(&source, Options::default()),
@@ -429,8 +443,8 @@ impl Restore {
         };
         bucket(Bucket::Meta)?;
         // Check every revision now: a server would not start with one that it cannot decode.
-        let visited =
-            bucket(Bucket::Key)?.try_scan(None, |key, value| revision(key, value).map(drop));
+        let visited = bucket(Bucket::Key)?
+            .try_scan(None, |key, value| verify::revision(key, value).map(drop));
         visited.map_err(&damage)?.map_err(|why| bad_revision(&why))
     }
 
@@ -443,15 +457,32 @@ impl Restore {
         hard_state: &HardState,
         conf_state: &ConfState,
     ) -> Result<(), Error> {
-        let latest = latest_revision(db, database)?;
-        let bumped = (self.bump_revision > 0)
-            .then(|| raised(latest, self.bump_revision))
-            .transpose()?;
+        let latest = revision::latest(db, database)?;
+        let bump = self.bump(latest, cluster);
+        let bumped = (bump > 0).then(|| raised(latest, bump)).transpose()?;
         let damage = Error::database(database);
         let mut tx = db.begin_write().map_err(&damage)?;
         self.change(&mut tx, cluster, hard_state, conf_state, latest, bumped)
             .map_err(&damage)?;
         tx.commit().map(drop).map_err(&damage)
+    }
+
+    /// Returns the number of revisions to skip.
+    fn bump(&self, latest: i64, cluster: &Cluster) -> u64 {
+        match self
+            .now
+            .and_then(|now| revision::bump_to_clock(latest, now))
+        {
+            Some(bump) if cluster.members.len() == 1 => bump,
+            Some(bump) => {
+                let text = format!(
+                    "if the cluster was restored or recovered after this snapshot was saved, restore every member with --bump-revision={bump}"
+                );
+                self.log(&text, &[]);
+                self.bump_revision
+            }
+            None => self.bump_revision,
+        }
     }
 
     fn change(
@@ -529,38 +560,6 @@ impl Restore {
 /// Returns a token that gives a cluster and its members random IDs.
 pub fn random_token() -> String {
     format!("random-{:016x}", RandomState::new().hash_one(()))
-}
-
-/// Returns the latest revision after `bump` skipped ones.
-pub fn raised(latest: i64, bump: u64) -> Result<i64, Error> {
-    latest
-        .checked_add_unsigned(bump)
-        .filter(|&raised| raised < REVISION_LIMIT)
-        .ok_or(Error::BumpTooLarge {
-            bump,
-            latest,
-            limit: REVISION_LIMIT,
-        })
-}
-
-/// Returns the latest revision in the file, or 0 if it is empty.
-fn latest_revision(db: &Db, path: &Path) -> Result<i64, Error> {
-    let damage = Error::database(path);
-    let tx = db.begin_read().map_err(&damage)?;
-    let Some(keys) = tx.bucket(Bucket::Key.name().as_bytes()).map_err(&damage)? else {
-        return Ok(0);
-    };
-    let mut last = None;
-    keys.scan_reverse(&[], None, &mut |key, _| {
-        last = Some(BucketKey::decode(key));
-        ControlFlow::Break(())
-    })
-    .map_err(&damage)?;
-    match last {
-        None => Ok(0),
-        Some(Ok(at)) => Ok(at.revision.main),
-        Some(Err(error)) => Err(Error::Content(error.to_string())),
-    }
 }
 
 /// Returns the path if it exists, or else the nearest of its ancestors that does.

@@ -455,7 +455,7 @@ static SNAPSHOT: &[Command<Run>] = &[
             "bump-revision",
             Kind::Uint,
             "0",
-            "number of revisions to skip after the latest one",
+            "number of revisions to skip, the same on every member; 0 keeps the revision and the history, as etcd does (default: up to the microseconds of the clock for a cluster of one, otherwise 1000000000)",
         ),
         DATA_DIR,
         INITIAL_ADVERTISE_PEER_URLS,
@@ -469,7 +469,7 @@ static SNAPSHOT: &[Command<Run>] = &[
         ),
         switch(
             "mark-compacted",
-            "mark all revisions up to the bumped one as compacted; required with --bump-revision, and only allowed with it",
+            "mark all revisions up to the bumped one as compacted; implied unless --bump-revision is 0",
         ),
         NAME,
         switch(
@@ -484,8 +484,8 @@ static SNAPSHOT: &[Command<Run>] = &[
             "etcdutl snapshot restore backup.db --name m1 --initial-cluster m1=http://h1:2380,m2=http://h2:2380,m3=http://h3:2380 --initial-advertise-peer-urls http://h1:2380 --data-dir /var/lib/etcd",
         ),
         (
-            "Where clients keep revisions (Kubernetes): none is ever seen twice",
-            "etcdutl snapshot restore backup.db --bump-revision 1000000000 --mark-compacted --data-dir /var/lib/etcd",
+            "With the whole history, or beside members that etcd's etcdutl restores",
+            "etcdutl snapshot restore backup.db --bump-revision 0 --data-dir /var/lib/etcd",
         ),
         (
             "A copy of a database file, which has no hash",

@@ -81,12 +81,19 @@ pub fn snapshot_status(call: &Invocation) -> Result<(), Failure> {
 /// `snapshot restore`.
 pub fn snapshot_restore(call: &Invocation) -> Result<(), Failure> {
     let (snapshot, values) = (only_path(call, "snapshot restore")?, &call.values);
-    if (values.uint("bump-revision") > 0) != values.bool("mark-compacted") {
-        let message = "--mark-compacted required if --revision-bump > 0";
+    let is_named = values.changed("bump-revision");
+    let bump_revision = match is_named {
+        true => values.uint("bump-revision"),
+        false => restore::DEFAULT_BUMP,
+    };
+    if values.changed("mark-compacted") && (bump_revision > 0) != values.bool("mark-compacted") {
+        let message = "--mark-compacted required if --revision-bump > 0; to keep the revision and the history, pass only --bump-revision=0";
         return Err(Failure::new(BAD_ARGS, message));
     }
     let restore = restore::Restore {
         skip_hash_check: values.bool("skip-hash-check"),
+        bump_revision,
+        now: (!is_named).then(std::time::SystemTime::now),
         ..crate::restore::restore_of(values, snapshot)
     };
     Ok(restore.run()?)

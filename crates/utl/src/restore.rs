@@ -32,5 +32,6 @@ pub fn restore_of(values: &ParsedFlags, snapshot: PathBuf) -> Restore {
         is_prepared: false,
         output: Output::default(),
         bump_revision: values.uint("bump-revision"),
+        now: None,
     }
 }

@@ -258,6 +258,7 @@ impl<'a> Staging<'a> {
             skip_hash_check: true,
             is_prepared: true,
             bump_revision: 0,
+            now: None,
             output: Output::default(),
         }
     }

@@ -156,6 +156,8 @@ async fn install(release: &Release, staging: &Path, data: &Path) -> Result<()> {
         format!("--initial-advertise-peer-urls={url}"),
         format!("--initial-cluster={name}={url}"),
         format!("--initial-cluster-token={}", random_token()),
+        // The job has raised the revision.
+        "--bump-revision=0".to_owned(),
     ])
     .await?;
     // A member that has waited on this volume may have left directories without data.

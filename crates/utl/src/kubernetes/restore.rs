@@ -10,9 +10,6 @@ use super::error::Result;
 use super::release::{Release, address};
 use super::{StatusLog, etcdutl, prepare, snapshots, transfer};
 
-/// Revisions are raised as by `backup restore`, so that watchers read everything again.
-const SNAPSHOT_FLAGS: [&str; 2] = ["--bump-revision=1000000000", "--mark-compacted"];
-
 /// `arguments` go to `backup restore` or `snapshot restore`.
 pub async fn run(release: &Release, values: &ParsedFlags, arguments: &[Vec<u8>]) -> Result<()> {
     let (work, mut log) = (
@@ -70,7 +67,6 @@ async fn read(values: &ParsedFlags, arguments: &[Vec<u8>], work: &Path) -> Resul
                 .display()
                 .to_string(),
         );
-        words.extend(SNAPSHOT_FLAGS.map(String::from));
     }
     etcdutl(
         words

@@ -117,6 +117,7 @@ fn a_restored_data_directory_has_the_new_cluster_identity() {
         "http://h2:2",
         "--initial-cluster-token",
         "t",
+        "--bump-revision=0",
     ];
     let outcome = restore_to(&snapshot, &data, &flags);
     assert_eq!(
@@ -195,6 +196,22 @@ fn a_revision_bump_leaves_a_gap_and_marks_it_compacted() {
             .starts_with("--bump-revision 18446744073709551615 is too large")
     );
     assert!(!Path::new(&folder.path("far")).exists());
+}
+
+#[test]
+fn the_amount_is_added_to_a_revision_that_a_compaction_has_removed() {
+    let folder = Folder::new();
+    let (made, data) = (folder.path("made.db"), folder.path("data"));
+    make_database(Path::new(&made), 100, 100);
+    let db = Db::open(&made, Options::default()).unwrap();
+    let mut tx = db.begin_write().unwrap();
+    let compacted = Revision::new(500, 0).encode();
+    tx.put(b"meta", b"finishedCompactRev", &compacted).unwrap();
+    tx.commit().unwrap();
+    drop(db);
+    restore_to(&made, &data, &["--skip-hash-check", "--bump-revision=5"]).ok();
+    let hash = utl(&["hashkv", &format!("{data}/member/snap/db")]).ok();
+    assert!(hash.ends_with(", 505, 505\n"), "{hash}");
 }
 
 #[test]
@@ -283,7 +300,7 @@ fn sparse(folder: &Folder) -> (String, String) {
     let made = folder.path("made.db");
     make_database(Path::new(&made), 3000, 1000);
     let data = folder.path("data");
-    restore_to(&made, &data, &["--skip-hash-check"]).ok();
+    restore_to(&made, &data, &["--skip-hash-check", "--bump-revision=0"]).ok();
     let database = format!("{data}/member/snap/db");
     let db = Db::open(&database, Options::default()).unwrap();
     let mut tx = db.begin_write().unwrap();

@@ -190,6 +190,7 @@ fn restored_directories_equal_those_of_etcds_etcdutl() {
         "a=http://127.0.0.1:2380,b=http://127.0.0.2:2380,b=http://127.0.0.2:2390,c=http://127.0.0.3:2380",
         "--initial-advertise-peer-urls",
         "http://127.0.0.2:2390,http://127.0.0.2:2380",
+        "--bump-revision=0",
     ];
     let [etcd, ferrite] = [
         ("etcd", saved.oracle.join("etcdutl")),
@@ -256,7 +257,13 @@ fn restored_directories_equal_those_of_etcds_etcdutl() {
 fn etcd_starts_on_a_restored_directory() {
     let saved = Saved::make();
     let peer = free_url();
-    let data = saved.restore(ferrite_etcdutl(), &saved.snapshot, "restored", &peer, &[]);
+    let data = saved.restore(
+        ferrite_etcdutl(),
+        &saved.snapshot,
+        "restored",
+        &peer,
+        &["--bump-revision=0"],
+    );
     saved.serves(&saved.oracle.join("etcd"), &data, &peer);
     // Defragment and start again. The key that was written before must still exist.
     utl(&["defrag", "--data-dir", s(&data)]).ok();
@@ -276,6 +283,15 @@ fn a_bumped_revision_is_compacted_in_etcd() {
     let expected = saved.revision.parse::<i64>().expect("a number") + 100_000;
     assert_eq!(number_after(&header, "\"revision\":"), expected.to_string());
     saved.same(&server);
+
+    let peer = free_url();
+    let data = saved.restore(ferrite_etcdutl(), &saved.snapshot, "by-clock", &peer, &[]);
+    saved.same(&Server::start(
+        &saved.oracle.join("etcd"),
+        &saved.oracle,
+        &data,
+        &peer,
+    ));
 }
 
 #[test]
@@ -284,7 +300,13 @@ fn ferrite_starts_on_a_restored_directory() {
     let saved = Saved::make();
     let etcd = ferrite_program("etcd");
     let peer = free_url();
-    let data = saved.restore(ferrite_etcdutl(), &saved.snapshot, "restored", &peer, &[]);
+    let data = saved.restore(
+        ferrite_etcdutl(),
+        &saved.snapshot,
+        "restored",
+        &peer,
+        &["--bump-revision=0"],
+    );
     saved.serves(&etcd, &data, &peer);
     let peer = free_url();
     let bump = ["--bump-revision", "1000", "--mark-compacted"];

@@ -47,14 +47,20 @@ fn invalid_arguments_get_cobras_errors() {
             "snapshot restore requires exactly one argument",
         ),
         (
-            &["snapshot", "restore", "x", "--bump-revision", "5"],
+            &["snapshot", "restore", "x", "--mark-compacted=false"],
             128,
-            "--mark-compacted required if --revision-bump > 0",
+            "--mark-compacted required if --revision-bump > 0; to keep the revision and the history, pass only --bump-revision=0",
         ),
         (
-            &["snapshot", "restore", "x", "--mark-compacted"],
+            &[
+                "snapshot",
+                "restore",
+                "x",
+                "--bump-revision=0",
+                "--mark-compacted",
+            ],
             128,
-            "--mark-compacted required if --revision-bump > 0",
+            "--mark-compacted required if --revision-bump > 0; to keep the revision and the history, pass only --bump-revision=0",
         ),
         (
             &["migrate", "--data-dir", "x", "--target-version", "abc"],

@@ -90,6 +90,7 @@ pub(super) fn restore(
         skip_hash_check: true,
         is_prepared: false,
         bump_revision: 0,
+        now: None,
         output: output(disk),
     };
     restore.run()?;

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite, Ferrite02, Witness};
 use ferrite_testkit::{
-    Builder, Cluster, Member, WAIT_TIMEOUT, calls, pb, put_until_accepted, requests, wait_until,
+    Builder, Cluster, Member, Outcome, WAIT_TIMEOUT, calls, pb, put_until_accepted, requests,
+    wait_until,
 };
 
 use super::mistakes::{add_voter, mount, unmount};
@@ -15,16 +16,21 @@ use crate::membership::by_join::new_url;
 use crate::support::wire;
 use crate::{beside_others, get, put};
 
-const ANOTHER_HISTORY: &str = "the same cluster ID and another origin";
+pub(super) const ANOTHER_HISTORY: &str = "the same cluster ID and another origin";
 
-async fn snapshot_of(cluster: &Cluster) -> PathBuf {
+pub(super) async fn snapshot_of(cluster: &Cluster) -> PathBuf {
     let path = cluster.scratch().join("snapshot.db");
     std::fs::write(&path, save_snapshot(&cluster.client(0)).await).expect("a file");
     path
 }
 
 /// Restores a stopped member with its own flags, and so with the old token unless `more` names another.
-fn restore(member: &Member, snapshot: &Path, more: &[&str]) {
+pub(super) fn restore(member: &Member, snapshot: &Path, more: &[&str]) {
+    let outcome = try_restore(member, snapshot, more);
+    assert_eq!(outcome.code(), Some(0), "{}", outcome.text());
+}
+
+pub(super) fn try_restore(member: &Member, snapshot: &Path, more: &[&str]) -> Outcome {
     let flags = [
         "--name",
         "--data-dir",
@@ -43,12 +49,11 @@ fn restore(member: &Member, snapshot: &Path, more: &[&str]) {
         more,
     ]
     .concat();
-    let outcome = etcdutl(&arguments, snapshot);
-    assert_eq!(outcome.code(), Some(0), "{}", outcome.text());
+    etcdutl(&arguments, snapshot)
 }
 
 /// Waits until a member that serves no client names this reason in its log and in `/readyz`.
-async fn waits_for(member: &Member, reason: &str) {
+pub(super) async fn waits_for(member: &Member, reason: &str) {
     member.await_log(reason).await;
     let ready = wire::get(member.endpoint(), "/readyz").await;
     assert!(
@@ -194,7 +199,7 @@ async fn all_members_are_restored_one_by_one_from_a_snapshot_without_keys() {
     put(&cluster.client(0), "later", "1").await;
     for member in cluster.members() {
         wipe(member);
-        restore(member, &snapshot, &[]);
+        restore(member, &snapshot, &["--bump-revision=0"]);
         member.start();
         match member.index() {
             0 => waits_for(member, ANOTHER_HISTORY).await,
@@ -521,7 +526,7 @@ async fn a_restored_member_with_roles_and_no_key_does_not_count_as_empty() {
         .expect("a role");
     let snapshot = snapshot_of(&cluster).await;
     cluster.members().iter().for_each(wipe);
-    restore(cluster.member(0), &snapshot, &[]);
+    restore(cluster.member(0), &snapshot, &["--bump-revision=0"]);
     cluster.members().iter().for_each(Member::start);
     waits_for(cluster.member(1), "was restored from a snapshot").await;
 }

@@ -101,8 +101,9 @@ async fn start_without_commits(member: &Member) {
 fn restore(member: &Member, snapshot: &Path) {
     std::fs::remove_dir_all(member.data_dir()).expect("a data directory");
     let (name, url) = (member.name(), member.peer_url());
-    let flags =
-        format!("--name={name} --initial-cluster={name}={url} --initial-advertise-peer-urls={url}");
+    let flags = format!(
+        "--bump-revision=0 --name={name} --initial-cluster={name}={url} --initial-advertise-peer-urls={url}"
+    );
     let command = [
         "snapshot",
         "restore",
