@@ -165,8 +165,10 @@ pub fn is_txn_readonly(txn: &TxnRequest) -> bool {
 }
 
 /// Whether a transaction contains only serializable ranges, so that any member can answer it alone.
+/// A comparison has no such option, so a transaction without a range is linearizable.
 pub fn is_txn_serializable(txn: &TxnRequest) -> bool {
-    all_ranges(txn, |range| range.serializable)
+    !(txn.success.is_empty() && txn.failure.is_empty())
+        && all_ranges(txn, |range| range.serializable)
 }
 
 fn all_ranges(txn: &TxnRequest, check: impl Fn(&RangeRequest) -> bool) -> bool {

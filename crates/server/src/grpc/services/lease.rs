@@ -334,8 +334,8 @@ impl Lease for LeaseService {
         self.member.admit(request.metadata(), false)?;
         CallBudget::of(&request).wait_for_turn().await;
         let node = &self.member.node;
-        let applied = node.catch_up_as_leader(node.status().committed()).await;
-        applied.map_err(|error| status::status(&error))?;
+        let read = node.linearizable().await;
+        read.map_err(|error| status::status(&error))?;
         let leases = node.leases().ids();
         let check =
             |checker: &LeaseChecker<'_>| leases.iter().try_for_each(|id| checker.lease_keys(*id));

@@ -13,6 +13,22 @@ use crate::{beside_others, put};
 /// Longer than every time limit of the server, the longest of which is seven seconds.
 const CALLERS_LIMIT: Duration = Duration::from_secs(9);
 
+/// The member may be cut off from a cluster that has changed the key and the leases since.
+async fn refuses_reads_without_a_serializable_option(cluster: &Cluster, member: usize) {
+    let endpoint = cluster.member(member).endpoint();
+    let client = calls::client_with_timeout(endpoint, Duration::from_millis(500));
+    let mut holds_lock = requests::txn_if(vec![requests::value_equals("k", "v")], Vec::new());
+    let compared = client.kv().txn(holds_lock.clone()).await;
+    compared.expect_err("a comparison needs a quorum");
+    let listed = client.lease().lease_leases(pb::LeaseLeasesRequest {}).await;
+    listed.expect_err("the list of leases needs a quorum");
+
+    let local = pb::request_op::Request::RequestRange(requests::serializable_get("k"));
+    holds_lock.success.push(requests::op(local));
+    let compared = calls::txn(&cluster.client(member), holds_lock).await;
+    assert!(compared.succeeded);
+}
+
 async fn alone_and_asked(kind: ServerKind) {
     let cluster = Cluster::builder()
         .kinds(&[kind; 3])
@@ -42,7 +58,7 @@ async fn alone_and_asked(kind: ServerKind) {
         .find(|member| member.name == format!("m{leader}"));
     let spare = spare.expect("the leader is listed").id;
 
-    // LE-07: a follower returns the leases that it knows, in any order.
+    // LE-07: a follower returns the leases, in any order.
     let leases = async || {
         let found = client.lease().lease_leases(pb::LeaseLeasesRequest {}).await;
         let found = found.expect("leases").into_inner().leases;
@@ -72,8 +88,10 @@ async fn alone_and_asked(kind: ServerKind) {
     );
     if kind == ServerKind::Ferrite {
         assert_eq!(status.db_size_quota, 2 << 30, "the default");
+        refuses_reads_without_a_serializable_option(&cluster, left).await;
+    } else {
+        assert_eq!(leases().await, ids, "{kind:?}");
     }
-    assert_eq!(leases().await, ids, "{kind:?}");
 
     // MN-11, CL-11: calls that need the log.
     let with_timeout = |timeout| {
