@@ -85,6 +85,9 @@ async fn revoke_and_checkpoint(node: &Node, rounds: &mut JoinSet<()>, revoking: 
         return;
     };
     let now = Instant::now();
+    if leases.has_ended_expiry() {
+        return;
+    }
     let mut expired = leases.take_expired(now, now + node.config().request_timeout());
     expired.retain(|id| revoking.lock().insert((term, *id)));
     rounds.spawn(revoke_all(

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -62,6 +63,7 @@ pub struct LeaseManager {
     /// Held while checkpoints are computed and proposed. An entry that clears one of them must follow it in the log.
     pub(crate) checkpointing: tokio::sync::Mutex<()>,
     pub(crate) stopping: watch::Sender<bool>,
+    refuses_renewals: AtomicBool,
 }
 
 struct State {
@@ -129,6 +131,7 @@ impl LeaseManager {
             wake: Notify::new(),
             checkpointing: tokio::sync::Mutex::default(),
             stopping: watch::Sender::new(false),
+            refuses_renewals: AtomicBool::new(false),
         }
     }
 
@@ -201,6 +204,16 @@ impl LeaseManager {
         state.begun_term = term;
         state.expiry.demote();
         state.expired_waiters.clear();
+    }
+
+    /// Lets no further lease expire at this member, and takes no checkpoint. Call it before the member stops taking renewals.
+    /// The next leader, or the next start, gives each lease a new deadline.
+    pub fn end_expiry(&self) {
+        self.refuses_renewals.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_ended_expiry(&self) -> bool {
+        self.refuses_renewals.load(Ordering::Relaxed)
     }
 
     pub(crate) fn stop(&self) {

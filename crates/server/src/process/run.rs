@@ -193,6 +193,7 @@ async fn drain(
 ) -> std::convert::Infallible {
     orders::until_leaving(supervisor).await;
     tracing::info!("this member is about to leave, and sends its clients to the others");
+    node.leases().end_expiry();
     node.watch_hub().close();
     clients.inspect(|it| it.begin_stop());
     orders::until_staying(supervisor, node).await;
@@ -344,6 +345,7 @@ async fn stop_member(
     let (peer_urls, client_urls) = (&config.node.peer_urls, &config.node.client_urls);
     tracing::info!(name, "data-dir" = %folder, "advertise-peer-urls" = ?peer_urls, "advertise-client-urls" = ?client_urls, "closing etcd server");
     node.transfer_leadership_on_shutdown().await;
+    node.leases().end_expiry();
     servers.iter().flatten().for_each(ClientServer::begin_stop);
     // Open watch streams would delay the end of their connections.
     node.watch_hub().close();
