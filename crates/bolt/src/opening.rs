@@ -19,6 +19,10 @@ use crate::shared::{Inner, PageAllocator, State};
 use crate::storage::{DiskFile, PageFile};
 use crate::walk::{self, Threads};
 
+/// The part of the file that an opening removes from the system's cache. Linux evicts only whole units, and caches the meta
+/// pages in a unit of up to 2 MiB.
+const EVICTED_BYTES: u64 = 2 << 20;
+
 /// Options for opening a database.
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -94,14 +98,18 @@ impl Opening {
             return Err(Error::PageSize(new_page_size));
         }
         if !options.read_only {
-            create_if_new(&*file, new_page_size, options.no_sync)?;
             if !options.no_sync {
                 // After a `kill -9`, the newest meta page may only be in the page cache. From here on, pages that
                 // only the previous commit uses count as free, so make the newest commit durable before anything is
                 // written.
                 file.sync()
                     .map_err(|e| Error::io("sync after opening", e))?;
+                // After a failed sync, the cache may hold a meta page that no sync will write. Other pages of a failed sync
+                // belong to no commit.
+                file.evict(EVICTED_BYTES)
+                    .map_err(|e| Error::io("evict the meta pages", e))?;
             }
+            create_if_new(&*file, new_page_size, options.no_sync)?;
         }
         let file_len = length(&*file)?;
         let chosen = choose_meta(&*file, file_len)?;

@@ -1,8 +1,8 @@
 //! The file of a database: a small trait that a simulator can implement, and the real file with its lock.
 
 use crate::error::Error;
+use ferrite_os::full_disk::with_room;
 use ferrite_os::reads::Reader;
-use rustix::io::Errno;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -21,6 +21,10 @@ pub trait PageFile: Send + Sync + 'static {
     }
     /// Returns when all earlier writes are durable.
     fn sync(&self) -> io::Result<()>;
+    /// Makes later reads of the first `bytes` return what the device has. A file without a cache needs nothing for that.
+    fn evict(&self, _bytes: u64) -> io::Result<()> {
+        Ok(())
+    }
     /// Length in bytes.
     fn len(&self) -> io::Result<u64>;
     /// Truncates the file, or extends it with zeros, to `len` bytes.
@@ -155,14 +159,14 @@ impl PageFile for DiskFile {
                 bytes <= WRITE_BYTES_MAX
             });
             let next = &rest[..fitting.count()];
-            match rustix::io::pwritev(&self.file, next, offset) {
+            match with_room(|| Ok(rustix::io::pwritev(&self.file, next, offset)?)) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => {
                     offset += written as u64;
                     IoSlice::advance_slices(&mut rest, written);
                 }
-                Err(Errno::INTR) => {}
-                Err(error) => return Err(error.into()),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
             }
         }
         Ok(())
@@ -170,6 +174,10 @@ impl PageFile for DiskFile {
 
     fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
+    }
+
+    fn evict(&self, bytes: u64) -> io::Result<()> {
+        ferrite_os::evict(&self.file, bytes)
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -32,7 +32,7 @@ const RESERVE_BYTES: u64 = 128 << 20;
 /// Keys are copied in order, so the pages are packed.
 const FILL_PERCENT: f64 = 1.0;
 /// Name of the unfinished copy. At start, a member removes files whose names begin with `db.tmp`.
-const TEMPORARY: &str = "db.tmp.rewrite";
+pub(crate) const TEMPORARY: &str = "db.tmp.rewrite";
 
 /// Why the file was not rewritten.
 #[derive(Debug, thiserror::Error)]

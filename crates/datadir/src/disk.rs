@@ -433,6 +433,10 @@ impl PageFile for Pages {
         self.0.sync()
     }
 
+    fn evict(&self, bytes: u64) -> io::Result<()> {
+        self.0.evict(bytes)
+    }
+
     fn len(&self) -> io::Result<u64> {
         self.0.len()
     }

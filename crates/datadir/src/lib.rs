@@ -25,6 +25,7 @@ pub mod snapshot;
 mod spill_files;
 pub mod trust_file;
 pub mod version;
+pub mod volume;
 pub mod witness_file;
 
 pub use data_dir::{DataDir, DatabaseOptions};

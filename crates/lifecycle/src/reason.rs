@@ -61,6 +61,12 @@ pub enum Reason {
     /// The member cannot serve without its disk. So many more voters may fail.
     #[error("the disk of this member has stalled, and the member sends its clients to the others until it has caught up. {}", spare_disks(*.0))]
     BehindDisk(usize),
+    /// Only the margin of the disk is free.
+    #[error("the disk of this member is almost full")]
+    LowSpace,
+    /// This write has found no space.
+    #[error("the disk of this member is full: {0}")]
+    FullDisk(String),
     /// Two empty members have one name.
     #[error("the member at {0} and another one have the name {1:?}")]
     SameName(String, String),
@@ -140,6 +146,10 @@ impl Reason {
             Reason::DiskBypassed(_) | Reason::BehindDisk(_) => (
                 State::Disk,
                 "Stop no other member. Repair the disk, or replace this member; see docs/run/slow-disks.md",
+            ),
+            Reason::LowSpace | Reason::FullDisk(_) => (
+                State::Space,
+                "Free space on the disks of --data-dir and --wal-dir, or enlarge them. The member then goes on by itself; see docs/run/full-disk.md",
             ),
             Reason::SameName(..) => (State::Init, "Give each member a --name of its own"),
             Reason::OtherSize(..) => (State::Init, "Give all members the same --cluster-size"),

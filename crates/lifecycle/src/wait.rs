@@ -35,6 +35,8 @@ pub enum State {
     Witness,
     /// The disk of the log does not answer.
     Disk,
+    /// The disk is full, or almost.
+    Space,
 }
 
 impl State {
@@ -56,6 +58,7 @@ impl State {
             State::Quorum => "quorum",
             State::Witness => "witness",
             State::Disk => "disk",
+            State::Space => "space",
         }
     }
 }
@@ -81,6 +84,8 @@ pub enum Topic {
     Quorum,
     /// A write of the log.
     Disk,
+    /// A write that needs free space.
+    Space,
 }
 
 /// Why a member does not go on.

@@ -3,6 +3,7 @@
 //! Syncs need no function here: on macOS, `File::sync_data` and `File::sync_all` use `F_FULLFSYNC`, which also flushes the
 //! cache of the disk. Other crates may read `/proc`, if they work without it.
 
+pub mod full_disk;
 #[cfg(target_os = "linux")]
 mod linux;
 #[cfg(target_os = "macos")]

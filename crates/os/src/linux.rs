@@ -39,6 +39,18 @@ pub fn try_lock(file: &File) -> io::Result<()> {
     }
 }
 
+/// Removes the first `bytes` of a file from the page cache, except for the pages that still wait to be written.
+///
+/// When a write to the device fails, Linux keeps its pages and marks them as written. Reads then return what the device lacks.
+///
+/// # Errors
+/// The kernel refuses.
+pub fn evict(file: &File, bytes: u64) -> io::Result<()> {
+    let length = std::num::NonZeroU64::new(bytes.min(i64::MAX.unsigned_abs()));
+    let advice = rustix::fs::Advice::DontNeed;
+    Ok(rustix::fs::fadvise(file, 0, length, advice)?)
+}
+
 /// Returns a path by which this process can give a name to a file that has none. It is valid while the file is open.
 #[must_use]
 pub fn path_of(file: &File) -> PathBuf {

@@ -32,6 +32,14 @@ pub fn try_lock(file: &File) -> io::Result<()> {
     Ok(file.try_lock()?)
 }
 
+/// Does nothing, because macOS has no call that removes a file from the cache.
+///
+/// # Errors
+/// None.
+pub fn evict(_file: &File, _bytes: u64) -> io::Result<()> {
+    Ok(())
+}
+
 /// Returns a path for a file without a name. It is valid while the file is open.
 #[must_use]
 pub fn path_of(file: &File) -> PathBuf {

@@ -1,8 +1,9 @@
-//! Tells the operator why a member has no leader, and when its disk is missing from the quorum.
+//! Tells the operator why a member has no leader, and when its disk is full or missing from the quorum.
 
 use std::time::Duration;
 
 use ferrite_lifecycle::{Reason, Topic, Wait};
+use ferrite_node::state::free_space::Fullness;
 use ferrite_node::state::status::DiskState;
 use ferrite_node::{Node, hex};
 use ferrite_proto::MemberId;
@@ -42,6 +43,7 @@ pub(crate) async fn report(supervisor: Supervisor, node: Node) {
         let wait = wait.or_else(|| has_false_witness.then(|| Reason::FalseWitness.wait()));
         supervisor.set_wait(Topic::Quorum, wait);
         supervisor.set_wait(Topic::Disk, disk_wait(&node));
+        supervisor.set_wait(Topic::Space, space_wait(&node));
         if node.status().leader() != MemberId::NONE {
             since = now;
             next = now + first;
@@ -49,6 +51,14 @@ pub(crate) async fn report(supervisor: Supervisor, node: Node) {
             next = now + LEADERLESS_LINES;
             VoterReachability::of(&node).log(since.elapsed());
         }
+    }
+}
+
+fn space_wait(node: &Node) -> Option<Wait> {
+    match node.free_space().fullness() {
+        Fullness::Sufficient => None,
+        Fullness::Low => Some(Reason::LowSpace.wait()),
+        Fullness::Full => Some(Reason::FullDisk("a write waits for space".into()).wait()),
     }
 }
 

@@ -19,7 +19,7 @@ use ferrite_lifecycle::machine::{Beginning, StartAction, Survey};
 use ferrite_lifecycle::record::Record;
 use ferrite_lifecycle::start::{self, Directory, Obstacle, Removal, Step};
 use ferrite_lifecycle::succession::{real_urls, returning_voter};
-use ferrite_lifecycle::{Topic, Wait};
+use ferrite_lifecycle::{Reason, Topic, Wait};
 use ferrite_membership::{Cluster, ClusterId};
 use ferrite_node::recovery::error::io;
 use ferrite_node::recovery::log_fault::LogFault;
@@ -100,6 +100,9 @@ impl Start<'_> {
         let had_log_directory = config.wal_dir().exists();
         let attempt = match self.attempt_pinned() {
             Err(StartError::UsedMeanwhile) => Ok(Attempt::Negotiated),
+            Err(error) if error.is_full_disk() => {
+                Ok(Attempt::Waits(Reason::FullDisk(error.to_string()).wait()))
+            }
             other => other,
         };
         let is_replaced = disk.check_directories().is_err();

@@ -240,6 +240,11 @@ impl Error {
         )
     }
 
+    /// Whether the disk had no space for a write.
+    pub fn is_full_disk(&self) -> bool {
+        matches!(self, Error::Io { source, .. } if ferrite_os::full_disk::is_full(source))
+    }
+
     /// Whether a single `Wal::repair_on` may make the log readable.
     pub fn is_repairable(&self) -> bool {
         matches!(self, Error::UnexpectedEof { .. })

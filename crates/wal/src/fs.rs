@@ -6,6 +6,8 @@ use std::path::Path;
 
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 
+use ferrite_os::full_disk::with_room;
+
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
@@ -27,6 +29,9 @@ pub trait LogFile: Send + Sync {
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()>;
     /// Makes the data, and the length needed to read it, durable (`fdatasync`).
     fn sync(&self) -> io::Result<()>;
+    /// Makes later reads of the first `bytes` return what the device has. Call it after a sync. The cache may hold data whose
+    /// write has failed in an earlier process, and no later sync writes that data.
+    fn evict(&self, bytes: u64) -> io::Result<()>;
     /// Truncates the file, or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
     /// The file's length in bytes.
@@ -91,15 +96,19 @@ impl LogFile for RealFile {
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.write_all_at(data, offset)
+        with_room(|| self.0.write_all_at(data, offset))
     }
 
     fn sync(&self) -> io::Result<()> {
         self.0.sync_data()
     }
 
+    fn evict(&self, bytes: u64) -> io::Result<()> {
+        ferrite_os::evict(&self.0, bytes)
+    }
+
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+        with_room(|| self.0.set_len(len))
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -127,7 +136,7 @@ impl Fs for RealFs {
                 options.write(true).create(true).truncate(true).mode(0o666);
             }
         }
-        Ok(Box::new(RealFile(options.open(path)?)))
+        Ok(Box::new(RealFile(with_room(|| options.open(path))?)))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -143,7 +152,7 @@ impl Fs for RealFs {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        std::fs::rename(from, to)
+        with_room(|| std::fs::rename(from, to))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {

@@ -4,7 +4,7 @@
 //! repair of a torn tail, and the raft snapshot files next to the database ([`snap`]). `docs/reference/formats/wal.md` and
 //! `docs/reference/formats/snap.md` describe the formats.
 //!
-//! The crate does not interpret entries, decide when to take a snapshot, or retry a failed write. A [`Wal`] belongs
+//! The crate does not interpret entries, decide when to take a snapshot, or retry a failed sync. A [`Wal`] belongs
 //! to one thread. After a failed write or fsync it refuses every later call, because the contents of the disk are
 //! then unknown: the process must end and read the log again.
 //!

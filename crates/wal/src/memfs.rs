@@ -5,6 +5,8 @@
 //! created, renamed or removed survive in order up to some point, unless their directory was synced. A countdown
 //! makes the n-th modifying operation fail, which may still write a part of its data, or rename its file. Another
 //! countdown makes a number of reads fail.
+//!
+//! As on Linux, a failed sync leaves sectors that reads return and that no later sync writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,6 +24,8 @@ struct Inode {
     data: Vec<u8>,
     /// The contents that survive a crash.
     durable: Vec<u8>,
+    /// The sectors that a failed sync has dropped. They reach the disk only if they are written again.
+    dropped: BTreeSet<usize>,
     locked: bool,
 }
 
@@ -322,7 +326,7 @@ impl MemFs {
         let inode = |data: &Vec<u8>| Inode {
             data: data.clone(),
             durable: data.clone(),
-            locked: false,
+            ..Inode::default()
         };
         let files = copy.files.iter();
         state.inodes = files.map(|(id, data)| (*id, inode(data))).collect();
@@ -351,7 +355,7 @@ impl MemFs {
             Inode {
                 data: data.to_vec(),
                 durable: data.to_vec(),
-                locked: false,
+                ..Inode::default()
             },
         );
         for names in [
@@ -364,8 +368,49 @@ impl MemFs {
     }
 }
 
+/// The bytes of a sector in a file of this length.
+fn bytes_of(sector: usize, len: usize) -> std::ops::Range<usize> {
+    let size = SECTOR_BYTES as usize;
+    (sector * size).min(len)..((sector + 1) * size).min(len)
+}
+
 impl Inode {
+    fn sync(&mut self) {
+        let mut durable = self.data.clone();
+        self.reset_dropped(&mut durable, usize::MAX);
+        self.durable = durable;
+    }
+
+    /// Drops about half of the sectors that wait for the disk. Each bit of `choice` decides about every 64th sector.
+    fn fail_sync(&mut self, choice: u64) {
+        for sector in 0..self.data.len().div_ceil(SECTOR_BYTES as usize) {
+            let bytes = bytes_of(sector, self.data.len());
+            let waits = self.durable.get(bytes.clone()) != Some(&self.data[bytes]);
+            if waits && choice >> (sector % 64) & 1 == 1 {
+                self.dropped.insert(sector);
+            }
+        }
+    }
+
+    /// Forgets the dropped sectors before `end`.
+    fn evict(&mut self, end: usize) {
+        let mut data = std::mem::take(&mut self.data);
+        self.reset_dropped(&mut data, end);
+        self.data = data;
+        self.dropped = self.dropped.split_off(&end);
+    }
+
+    /// Gives the dropped sectors before `end` the contents that the disk has.
+    fn reset_dropped(&self, contents: &mut [u8], end: usize) {
+        for sector in self.dropped.range(..end) {
+            for at in bytes_of(*sector, contents.len()) {
+                contents[at] = self.durable.get(at).copied().unwrap_or(0);
+            }
+        }
+    }
+
     fn crash(&mut self, keep_new: &[bool], size_kept: bool) {
+        self.evict(usize::MAX);
         let sector = SECTOR_BYTES as usize;
         let len = if size_kept {
             self.data.len()
@@ -437,15 +482,26 @@ impl LogFile for MemFile {
                 inode.data.resize(end, 0);
             }
             inode.data[start..end].copy_from_slice(data);
+            let written = start / SECTOR_BYTES as usize..end.div_ceil(SECTOR_BYTES as usize);
+            inode.dropped.retain(|sector| !written.contains(sector));
             answer
         })
     }
 
     fn sync(&self) -> io::Result<()> {
         self.with(|state| {
-            state.check_write_fault()?;
-            let inode = self.inode(state)?;
-            inode.durable.clone_from(&inode.data);
+            let (answer, choice) = (state.check_write_fault(), state.rng);
+            match answer {
+                Ok(()) => self.inode(state)?.sync(),
+                Err(_) => self.inode(state)?.fail_sync(choice),
+            }
+            answer
+        })
+    }
+
+    fn evict(&self, bytes: u64) -> io::Result<()> {
+        self.with(|state| {
+            self.inode(state)?.evict((bytes / SECTOR_BYTES) as usize);
             Ok(())
         })
     }
@@ -455,7 +511,11 @@ impl LogFile for MemFile {
             state.check_write_fault()?;
             let held = self.inode(state)?.data.len() as u64;
             state.grow(len.saturating_sub(held))?;
-            self.inode(state)?.data.resize(len as usize, 0);
+            let inode = self.inode(state)?;
+            inode.data.resize(len as usize, 0);
+            // The system writes the zeros after the new end, and with them the whole sector.
+            let end = (len / SECTOR_BYTES) as usize;
+            inode.dropped.retain(|sector| *sector < end);
             Ok(())
         })
     }
@@ -510,6 +570,7 @@ impl Fs for MemFs {
                 state.check_write_fault()?;
                 if let Some(inode) = state.inodes.get_mut(&id) {
                     inode.data.clear();
+                    inode.dropped.clear();
                 }
                 id
             }

@@ -34,7 +34,10 @@ pub(crate) fn repair(fs: &dyn Fs, dir: &Path) -> Result<(), Error> {
     if let Err(error) = copy(fs, &*file, &path, &copy_path) {
         // A part of a copy would only fill the disk.
         let _not_created = fs.remove_file(&copy_path);
-        return Err(error);
+        // The torn record was never acknowledged, so the member can start without the copy.
+        if !error.is_full_disk() {
+            return Err(error);
+        }
     }
     fs.sync_dir(dir).map_err(io("sync", dir))?;
 

@@ -360,18 +360,23 @@ impl Wal {
         reader::newest_valid_snapshot(fs, dir)
     }
 
-    /// Makes the end of a log durable without opening it. After a kill, it may exist only in memory.
-    pub fn sync_on(fs: &dyn Fs, dir: &Path) -> Result<(), Error> {
+    /// Makes the end of a log equal in memory and on the device. A start must call this before it reads the log.
+    ///
+    /// After a kill, the end may exist only in memory, and the sync writes it. After a failed sync, the cache holds records that
+    /// no sync will write. They were never acknowledged, and appending after them would leave a hole in the log. Earlier segments
+    /// were synced before the next one began.
+    pub fn settle_on(fs: &dyn Fs, dir: &Path) -> Result<(), Error> {
         let Some(last) = reader::segments(fs, dir)?.pop() else {
             return Ok(());
         };
         let path = dir.join(last.name);
         let file = fs.open(&path, OpenMode::Write).map_err(io("open", &path))?;
-        file.sync().map_err(io("sync", &path))
+        file.sync().map_err(io("sync", &path))?;
+        file.evict(u64::MAX).map_err(io("evict", &path))
     }
 
-    /// Removes a torn tail from the last segment and keeps a copy of the segment as `<name>.broken`. Any other damage
-    /// is returned as an error and left unchanged.
+    /// Removes a torn tail from the last segment and keeps a copy of the segment as `<name>.broken`, if there is space.
+    /// Any other damage is returned as an error and left unchanged.
     pub fn repair_on(fs: &dyn Fs, dir: &Path) -> Result<(), Error> {
         repair::repair(fs, dir)
     }

@@ -188,6 +188,10 @@ impl LogFile for LyingFile {
         Ok(())
     }
 
+    fn evict(&self, bytes: u64) -> io::Result<()> {
+        self.0.evict(bytes)
+    }
+
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.0.set_len(len)
     }

@@ -1,5 +1,5 @@
 //! After a restart, a member may acknowledge the entries in its log without writing them again. A later power
-//! failure must not lose them, although after a kill the last writes may only be in the page cache.
+//! failure must not lose them, although after a kill or a failed sync the last writes may only be in the page cache.
 
 use std::collections::VecDeque;
 use std::time::Instant;

@@ -4,7 +4,7 @@
 //!
 //! | check | a write that fails it | module |
 //! |---|---|---|
-//! | 1. The database has room for it. | is refused, and raises the alarm NOSPACE | [`checks`] |
+//! | 1. The database and the disk have room for it. | is refused; the quota also raises the alarm NOSPACE | [`checks`], [`crate::state::free_space`] |
 //! | 2. The operator's limits allow it. | waits for a rate, or is refused | [`limits`] |
 //! | 3. The member has applied most committed entries. | is refused | [`checks`] |
 //! | 4. It is no larger than `--max-request-bytes`. | is refused | [`checks`] |

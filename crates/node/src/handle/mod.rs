@@ -45,6 +45,7 @@ use crate::channel::shared_stage::SharedStage;
 use crate::config::Config;
 use crate::state::ExpiryObserver;
 use crate::state::applied_state::AppliedState;
+use crate::state::free_space::FreeSpace;
 use crate::state::ids::IdGenerator;
 use crate::state::status::Status;
 use crate::state::tokens::Tokens;
@@ -76,6 +77,7 @@ const _: fn(&Node) -> &(dyn Send + Sync) = |Node(field)| field;
 
 struct Inner {
     disk: Disk,
+    free_space: Arc<FreeSpace>,
     on_fatal: OnFatal,
     config: Config,
     member_id: MemberId,
@@ -123,10 +125,12 @@ impl Node {
         &self.0.disk
     }
 
-    /// Ends the process if a volume was mounted over the member's directory. The next start uses that volume. This blocks.
+    /// Ends the process if a volume was mounted over the member's directory. The next start uses that volume. Otherwise
+    /// measures the free space. This blocks.
     pub fn check_directories(&self) {
-        if let Err(error) = self.0.disk.check_directories() {
-            self.0.on_fatal.report(error);
+        match self.0.disk.check_directories() {
+            Ok(()) => self.measure_free_space(),
+            Err(error) => self.0.on_fatal.report(error),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The NOSPACE alarm: raised once, however many writes exceed the quota.
+//! The space for writes: the free space of the disk, and the NOSPACE alarm, which is raised once for all writes beyond the quota.
 
 use std::sync::atomic::Ordering;
 
@@ -9,8 +9,23 @@ use ferrite_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, Internal
 use ferrite_proto::ferritepb::Usage;
 
 use super::Node;
+use crate::state::free_space::FreeSpace;
 
 impl Node {
+    /// The free space of the member's disk.
+    pub fn free_space(&self) -> &FreeSpace {
+        &self.0.free_space
+    }
+
+    /// This blocks.
+    pub(super) fn measure_free_space(&self) {
+        let cluster = self.published().cluster();
+        let is_only_voter = cluster.voters().all(|it| it.id == self.member_id());
+        let (in_raft, waiting) = self.proposal_costs();
+        let (_, buffered) = self.store().backend().pending();
+        (self.0.free_space).measure(is_only_voter, in_raft + waiting + buffered as u64);
+    }
+
     /// Raises this member's NOSPACE alarm in the background, unless it is raised or on its way.
     pub fn raise_no_space(&self) {
         let own = |alarm: &AlarmMember| alarm.member_id == self.member_id().0;

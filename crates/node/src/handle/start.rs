@@ -5,6 +5,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ferrite_datadir::fault_marker::Marker;
+use ferrite_datadir::volume::Volume;
 use ferrite_lifecycle::gate::Gate;
 use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::{Cluster, ClusterId, Member};
@@ -31,6 +32,7 @@ use crate::stage::apply::Input as ApplyInput;
 use crate::stage::commit::CommitStage;
 use crate::stage::log::LogStage;
 use crate::stage::raft::Input;
+use crate::state::free_space::FreeSpace;
 use crate::state::{Event, ReadWaiter};
 use crate::threads::apply::ApplyThread;
 use crate::threads::commit::CommitThread;
@@ -112,16 +114,18 @@ impl Node {
             on_fatal: on_fatal.clone(),
         };
         let own = raft.clone();
+        let free_space = FreeSpace::new(Volume::all_of(&disk, &config.directory()));
         let threads = Threads {
             raft: spawn("raft", move || {
                 own.run().into_iter().for_each(RaftThread::end)
             })?,
-            wal: spawn("wal", move || log.run())?,
+            wal: spawn("wal", free_space.waiting_in(move || log.run()))?,
             apply: spawn("apply", move || apply.run(stages.apply))?,
-            commit: spawn("commit", move || commit.run())?,
+            commit: spawn("commit", free_space.waiting_in(move || commit.run()))?,
         };
         let node = Node(Arc::new(Inner {
             disk,
+            free_space,
             on_fatal,
             admission: Admission::new(&config),
             config,
@@ -141,6 +145,7 @@ impl Node {
             history,
             expiry_observer: Default::default(),
         }));
+        node.measure_free_space();
         Ok((node, event_receiver))
     }
 
@@ -169,6 +174,7 @@ impl Node {
             return;
         };
         self.0.links.leases.stop();
+        self.0.free_space.stop();
         self.0.transport.stop();
         self.0.links.raft.close();
         let mut panicked = threads.raft.join().is_err();

@@ -6,6 +6,7 @@ use ferrite_datadir::defrag::DefragError;
 use ferrite_datadir::metadata::Incompatible;
 use ferrite_go_text as go_text;
 use ferrite_lifecycle::directory::Defect;
+use ferrite_os::full_disk::is_full;
 use ferrite_proto::{LogIndex, MemberId, Term};
 
 use super::log_fault::LogFault;
@@ -193,6 +194,19 @@ impl StartError {
             _ if self.is_lost_log() => Defect::Log,
             _ if self.is_damaged_database() => Defect::Database,
             _ => Defect::Other,
+        }
+    }
+
+    /// Whether a write has found the disk full.
+    pub fn is_full_disk(&self) -> bool {
+        match self {
+            StartError::Io { source, .. } => is_full(source),
+            StartError::Wal(error) => error.is_full_disk(),
+            StartError::Database {
+                source: ferrite_bolt::Error::Io { source, .. },
+                ..
+            } => is_full(source),
+            _ => false,
         }
     }
 

@@ -16,6 +16,7 @@ use crate::config::Config;
 use crate::stage::commit::release_received;
 
 /// Renames the database that was received for `record` over the member's own, which has `applied` an earlier entry and is closed.
+/// The log must be synced: the commit index that makes the record count must survive whenever the rename does.
 pub(super) fn install(
     disk: &Disk,
     config: &Config,
@@ -49,8 +50,6 @@ pub(super) fn install(
         .check_snapshot(record)
         .map_err(|error| refused(&error))?;
     drop((view, db));
-    // The commit index that makes the record count must survive whenever the rename does.
-    Wal::sync_on(&**disk.fs(), &config.wal_dir())?;
     rare_branch!("a start installs a received database");
     tracing::info!(
         "snapshot-index" = index.0,

@@ -547,6 +547,17 @@ pub fn with_wal_repair<T>(
     }
 }
 
+/// Calls [`Wal::settle_on`], unless the member never syncs.
+///
+/// # Errors
+/// The I/O error.
+pub fn settle_log(disk: &Disk, config: &Config) -> Result<(), StartError> {
+    if !config.no_fsync {
+        Wal::settle_on(&**disk.fs(), &config.wal_dir())?;
+    }
+    Ok(())
+}
+
 /// After a kill or a failed rename, recent names may exist only in memory. Recovery relies on them, so this makes them durable.
 fn sync_names(disk: &Disk, config: &Config) -> Result<(), StartError> {
     if config.no_fsync {
@@ -572,6 +583,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
     let (wal_dir, snaps) = (config.wal_dir(), disk.snap_dir(&config.snap_dir()));
     snaps.remove_orphans()?;
     sync_names(disk, config)?;
+    settle_log(disk, config)?;
     let record = with_wal_repair(disk, &wal_dir, || {
         Wal::newest_valid_snapshot_on(&**disk.fs(), &wal_dir)
     })?;

@@ -2,6 +2,7 @@
 
 pub mod applied_state;
 pub mod commit_times;
+pub mod free_space;
 pub mod ids;
 pub mod leader_check;
 pub mod leases;

@@ -1,7 +1,7 @@
 //! The log thread: the only thread that writes the write-ahead log.
 //!
 //! It takes all waiting jobs, and the log stage writes them with a single sync. Then it sends what that sync allows,
-//! for example acknowledgements to peers. A failed write or sync ends the process.
+//! for example acknowledgements to peers. A write waits while the disk is full. Any other failure ends the process.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

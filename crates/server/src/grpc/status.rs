@@ -132,6 +132,14 @@ pub fn no_space() -> Status {
     )
 }
 
+/// The disk of the only voter has no space for more data.
+pub fn full_disk() -> Status {
+    Status::new(
+        Code::ResourceExhausted,
+        "etcdserver: the disk is almost full; delete keys, compact and defragment, or free space on the disk",
+    )
+}
+
 /// Converts an error of the store.
 pub fn request(error: &RequestError) -> Status {
     let code = match error {

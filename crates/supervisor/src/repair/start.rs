@@ -53,6 +53,7 @@ pub fn at_start(
     if !config.maintenance.auto_repair {
         return Ok(AtStart::NoHelp(rules::disabled()));
     }
+    ferrite_node::recovery::recover::settle_log(disk, config)?;
     let newest = || Wal::newest_valid_snapshot_on(&**disk.fs(), &dir);
     let record = with_wal_repair(disk, &dir, newest)?.unwrap_or_default();
     let (request, cluster) = read_log(disk, config, &record)?;

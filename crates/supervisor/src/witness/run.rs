@@ -1,7 +1,7 @@
 //! The loop of a witness. One write of its file runs at a time, outside the runtime, so that a slow disk delays no heartbeat.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ferrite_datadir::disk::Disk;
@@ -9,9 +9,9 @@ use ferrite_datadir::fault_marker::Marker;
 use ferrite_datadir::history_file::HistoryFile;
 use ferrite_datadir::version::SERVER_VERSION;
 use ferrite_datadir::witness_file;
-use ferrite_lifecycle::Topic;
 use ferrite_lifecycle::observation::Observation;
 use ferrite_lifecycle::rejoin::Link;
+use ferrite_lifecycle::{Reason, Topic};
 use ferrite_membership::{Version, version_policy};
 use ferrite_node::handle::history_filter::HistoryFilter;
 use ferrite_node::handle::sender_check::Gatekeeper as _;
@@ -21,6 +21,7 @@ use ferrite_node::recovery::log_fault::LogFault;
 use ferrite_node::recovery::witness::RecoveredWitness;
 use ferrite_node::threads::apply::replace_peers;
 use ferrite_node::{Config, StartError, hex};
+use ferrite_os::full_disk::is_full;
 use ferrite_peer::Transport;
 use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::Message;
@@ -221,6 +222,7 @@ impl WitnessNode {
             (MemberId::NONE, false),
         );
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let running = Arc::new(());
         loop {
             tokio::select! {
                 input = inputs.recv() => match input {
@@ -250,15 +252,16 @@ impl WitnessNode {
                     (Some(due), responses) => {
                         let (node, responses) = (self.clone(), stage.stamp(responses));
                         self.shared.disk_watch.lock().begin_write();
+                        let running = Arc::downgrade(&running);
                         write.spawn_blocking(move || {
-                            witness_file::write(&node.disk, &node.config().directory(), &due)
-                                .map(|()| responses)
+                            node.write_with_room(&due, &running).map(|()| responses)
                         });
                     }
                 }
             }
             self.transport.send(stage.stamp(messages));
         }
+        drop(running);
         // The record covers the write in progress, also if that fails.
         let _covered = write.join_next().await;
         let record = Write::Record(Box::new(self.stage.lock().core.record().clone()));
@@ -270,6 +273,23 @@ impl WitnessNode {
         .unwrap_or_else(|stopping| Err(stopping.into()))
         .map_err(io("write", &witness_file::path(&self.config().directory())))?;
         Ok(End::Stopped)
+    }
+
+    /// Repeats a write while the disk is full and the witness is `running`. Each attempt writes all its bytes again. This blocks.
+    fn write_with_room(&self, write: &Write, running: &Weak<()>) -> std::io::Result<()> {
+        loop {
+            match witness_file::write(&self.disk, &self.config().directory(), write) {
+                Err(error) if is_full(&error) && running.strong_count() > 0 => {
+                    let wait = Reason::FullDisk(error.to_string()).wait();
+                    self.supervisor().set_wait(Topic::Space, Some(wait));
+                    std::thread::sleep(self.config().tick);
+                }
+                written => {
+                    self.supervisor().set_wait(Topic::Space, None);
+                    return written;
+                }
+            }
+        }
     }
 
     fn receive(&self, message: Message) -> Result<(), StartError> {

@@ -48,6 +48,10 @@ impl LogFile for SlowFile {
         Ok(())
     }
 
+    fn evict(&self, bytes: u64) -> io::Result<()> {
+        self.file.evict(bytes)
+    }
+
     fn set_len(&self, _: u64) -> io::Result<()> {
         Err(io::ErrorKind::PermissionDenied.into())
     }

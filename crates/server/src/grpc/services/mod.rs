@@ -212,17 +212,17 @@ impl LocalMember {
         if stream { streams } else { unary }.inc();
     }
 
-    /// Rejects a write that would exceed the database quota, and raises the alarm.
+    /// Rejects a write that would exceed the database quota, and raises the alarm. Also rejects one that would fill the disk.
     ///
     /// # Errors
     /// Returns the status for the client.
     pub fn check_quota(&self, cost: u64) -> Result<(), Status> {
         let node = &self.node;
-        if checks::fits_quota(node.config(), node.store().backend().size(), cost) {
-            return Ok(());
+        if !checks::fits_quota(node.config(), node.store().backend().size(), cost) {
+            node.raise_no_space();
+            return Err(status::no_space());
         }
-        node.raise_no_space();
-        Err(status::no_space())
+        (node.free_space().admit(cost).then_some(())).ok_or_else(status::full_disk)
     }
 
     /// Rejects data calls while the cluster version is too old to support them. They are allowed until the version is

@@ -4,6 +4,8 @@ mod crash;
 mod data_directories;
 pub mod failpoints;
 mod file_names;
+mod full_disk;
 mod lost_log;
 mod one_member;
 mod soak;
+mod stop;
