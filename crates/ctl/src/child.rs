@@ -5,6 +5,8 @@ use std::os::unix::ffi::OsStringExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus, Stdio};
 
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
 use crate::exit;
 use crate::go_text::quote;
 
@@ -17,31 +19,83 @@ pub struct Failed {
     pub code: u8,
 }
 
-/// Runs a command without standard input and with these additional environment variables. Waits until the command
-/// exits, without blocking the runtime.
+/// A command that has started, without standard input.
+pub struct Child {
+    process: std::process::Child,
+    /// Receives SIGCHLD.
+    changes: Signal,
+}
+
+impl From<std::io::Error> for Failed {
+    fn from(error: std::io::Error) -> Self {
+        Failed {
+            text: error.to_string(),
+            code: exit::ERROR,
+        }
+    }
+}
+
+impl Child {
+    /// Starts a command with these additional environment variables. `prepare` can change how it is started.
+    ///
+    /// # Errors
+    /// The command could not be started.
+    pub fn start(
+        words: &[Vec<u8>],
+        variables: Vec<(&'static str, String)>,
+        prepare: impl FnOnce(&mut Command),
+    ) -> Result<Self, Failed> {
+        let failed = |text: String| Failed {
+            text,
+            code: exit::ERROR,
+        };
+        let Some((program, arguments)) = words.split_first() else {
+            return Err(failed("exec: no command".to_owned()));
+        };
+        let mut command = Command::new(OsString::from_vec(program.clone()));
+        command
+            .args(arguments.iter().cloned().map(OsString::from_vec))
+            .envs(variables)
+            .stdin(Stdio::null());
+        prepare(&mut command);
+        let changes = signal(SignalKind::child())?;
+        let process = command
+            .spawn()
+            .map_err(|error| failed(unstarted(program, &error)))?;
+        Ok(Child { process, changes })
+    }
+
+    /// The ID of the process. No other process gets it before [`Child::wait`] has returned.
+    pub fn id(&self) -> u32 {
+        self.process.id()
+    }
+
+    /// Waits until the command exits. This method is cancel safe.
+    ///
+    /// # Errors
+    /// The command did not succeed.
+    pub async fn wait(&mut self) -> Result<(), Failed> {
+        loop {
+            match self.process.try_wait()? {
+                Some(status) if status.success() => return Ok(()),
+                Some(status) => {
+                    return Err(Failed {
+                        text: describe(status),
+                        code: status.code().map_or(u8::MAX, |code| (code & 0xff) as u8),
+                    });
+                }
+                None => self.changes.recv().await,
+            };
+        }
+    }
+}
+
+/// Runs a command as a [`Child`], and waits until it exits.
 ///
 /// # Errors
 /// The command could not be started or did not succeed.
 pub async fn run(words: &[Vec<u8>], variables: Vec<(&'static str, String)>) -> Result<(), Failed> {
-    let failed = |text: String, code| Failed { text, code };
-    let Some((program, arguments)) = words.split_first() else {
-        return Err(failed("exec: no command".to_owned(), exit::ERROR));
-    };
-    let mut command = Command::new(OsString::from_vec(program.clone()));
-    command
-        .args(arguments.iter().cloned().map(OsString::from_vec))
-        .envs(variables)
-        .stdin(Stdio::null());
-    let status = tokio::task::spawn_blocking(move || command.status()).await;
-    match status {
-        Ok(Ok(status)) if status.success() => Ok(()),
-        Ok(Ok(status)) => Err(failed(
-            describe(status),
-            status.code().map_or(u8::MAX, |code| (code & 0xff) as u8),
-        )),
-        Ok(Err(error)) => Err(failed(unstarted(program, &error), exit::ERROR)),
-        Err(error) => Err(failed(error.to_string(), exit::ERROR)),
-    }
+    Child::start(words, variables, |_| {})?.wait().await
 }
 
 fn unstarted(program: &[u8], error: &std::io::Error) -> String {

@@ -259,7 +259,7 @@ static COMMANDS: &[Command<Run>] = &[
     )
     .usage("[options] <destination>")
     .heading(UTILITY)
-    .long_help("Every 30 seconds it prints how many keys have been written. A destination that is away is\nwaited for. Leases are not copied.")
+    .long_help("Every 30 seconds it prints how many keys have been written. A destination that is away is\nwaited for. Leases are not copied. If the destination has keys that the source lacks, --prune or\n--merge must say what happens to them.")
     .flags(&[
         text("prefix", "copy the keys that begin with this"),
         flag(
@@ -279,6 +279,8 @@ static COMMANDS: &[Command<Run>] = &[
             "what keys begin with there, in place of --prefix",
         ),
         switch("no-dest-prefix", "leave --prefix out there"),
+        switch("prune", "first delete the keys there that the source lacks"),
+        switch("merge", "keep the keys there that the source lacks"),
         text("dest-cert", "file with the TLS certificate to show there"),
         text("dest-key", "file with the key of that certificate"),
         text(
@@ -314,7 +316,7 @@ static COMMANDS: &[Command<Run>] = &[
     )
     .usage("<lockname> [exec-command arg1 arg2 ...]")
     .heading(CONCURRENCY)
-    .long_help("The command finds ETCD_LOCK_KEY and ETCD_LOCK_REV set; its exit code is etcdctl's.")
+    .long_help("The command finds ETCD_LOCK_KEY and ETCD_LOCK_REV set; its exit code is etcdctl's.\nSIGINT and SIGTERM are passed on to it. If the lock is lost, the command is stopped, and\netcdctl fails.")
     .flags(&[flag(
         "ttl",
         Int,

@@ -14,6 +14,7 @@ use ferrite_client::pb::{
 };
 use ferrite_client::{Client, Code, Status, WatchEvent, Watcher, prefix_end};
 use ferrite_proto::mvccpb::{KeyValue, event::EventType};
+use rustix::process;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -26,6 +27,8 @@ pub const TTL_DEFAULT: i64 = 60;
 /// Time limit for deleting the key of a client that gives up, or whose lease has expired. If the deletion fails, the
 /// server deletes the key when the lease ends.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Delay before a holder checks its key again after a failed read or watch.
+const CHECK_PAUSE: Duration = Duration::from_millis(500);
 
 /// Receives SIGINT and SIGTERM from the time of its creation.
 pub struct Signals {
@@ -45,9 +48,14 @@ impl Signals {
 
     /// Waits for the next signal.
     pub async fn next(&mut self) {
+        self.receive().await;
+    }
+
+    /// Waits for the next signal, and returns which it is.
+    pub async fn receive(&mut self) -> process::Signal {
         tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
+            _ = self.interrupt.recv() => process::Signal::INT,
+            _ = self.terminate.recv() => process::Signal::TERM,
         }
     }
 }
@@ -57,7 +65,7 @@ pub fn canceled() -> Failure {
     Failure::new(exit::ERROR, "context canceled")
 }
 
-/// The error of a command whose lease has expired or was revoked.
+/// The error of a command whose lease has expired or was revoked, or whose key was deleted.
 pub fn expired() -> Failure {
     Failure::new(exit::ERROR, "session expired")
 }
@@ -110,16 +118,27 @@ impl LeaseSession {
         while alive.changed().await.is_ok() {}
     }
 
-    /// Waits for `delete`, which deletes a key of this lease. Gives up at a new signal, or two seconds after the end of
+    /// Waits until the lease has ended or the key of this entry is deleted.
+    pub async fn lost(&self, entry: &QueueEntry) {
+        let deleted = async {
+            // Without a member that answers, the end of the lease decides.
+            while entry.until_deleted().await.is_err() {
+                tokio::time::sleep(CHECK_PAUSE).await;
+            }
+        };
+        tokio::select! {
+            () = self.ended() => {}
+            () = deleted => {}
+        }
+    }
+
+    /// Deletes the key of a holder. Returns `false` if the key was lost before. Gives up at a new signal, or two seconds after the end of
     /// the lease.
-    pub async fn release(
-        &self,
-        delete: impl Future<Output = Result<(), Failure>>,
-    ) -> Result<(), Failure> {
+    pub async fn release(&self, entry: &QueueEntry) -> Result<bool, Failure> {
         // Receive only new signals: an earlier one may be the reason for the deletion, and must not cancel it.
         let mut signals = Signals::new()?;
         tokio::select! {
-            deleted = delete => deleted,
+            deleted = entry.resign() => deleted,
             () = signals.next() => Err(canceled()),
             () = async {
                 self.ended().await;
@@ -277,10 +296,20 @@ impl QueueEntry {
         }
     }
 
-    /// Reads the current value of the key.
-    pub async fn read(&self) -> Result<pb::RangeResponse, Failure> {
+    /// Reads the key. Returns `None` if the key that this entry has written is gone.
+    pub async fn read(&self) -> Result<Option<pb::RangeResponse>, Failure> {
         let response = self.client.kv().range(key_range(&self.key)).await?;
-        Ok(response.into_inner())
+        let response = response.into_inner();
+        let is_own = (response.kvs.first()).is_some_and(|kv| kv.create_revision == self.revision);
+        Ok(is_own.then_some(response))
+    }
+
+    async fn until_deleted(&self) -> Result<(), Failure> {
+        let Some(response) = self.read().await? else {
+            return Ok(());
+        };
+        let revision = response.header.map_or(0, |h| h.revision);
+        wait_deleted(&self.client, self.key.clone(), revision).await
     }
 
     /// Deletes the key.
@@ -293,8 +322,8 @@ impl QueueEntry {
         result.map(|_| ()).map_err(Failure::from)
     }
 
-    /// Deletes the key if its create revision is still the one of this entry.
-    pub async fn resign(&self) -> Result<(), Failure> {
+    /// Deletes the key if its create revision is still the one of this entry, and returns whether it was.
+    async fn resign(&self) -> Result<bool, Failure> {
         let delete = pb::DeleteRangeRequest {
             key: self.key.clone(),
             ..Default::default()
@@ -306,8 +335,7 @@ impl QueueEntry {
             }],
             failure: Vec::new(),
         };
-        let result = self.client.kv().txn(request).await;
-        result.map(|_| ()).map_err(Failure::from)
+        Ok(self.client.kv().txn(request).await?.get_ref().succeeded)
     }
 }
 

@@ -21,6 +21,7 @@ mod help;
 mod key_input;
 mod metrics;
 mod output;
+mod process_tree;
 mod prompt;
 mod session;
 mod v2;

@@ -51,7 +51,7 @@ async fn campaign(session: &Session, name: &[u8], proposal: &[u8]) -> Result<(),
             if !entry.enqueue(proposal).await? {
                 entry.wait().await?;
             }
-            entry.read().await
+            entry.read().await?.ok_or_else(lost)
         } => elected,
         () = signals.next() => Err(canceled()),
         () = held.ended() => Err(lost()),
@@ -59,16 +59,16 @@ async fn campaign(session: &Session, name: &[u8], proposal: &[u8]) -> Result<(),
     let elected = match elected {
         Ok(elected) => elected,
         Err(failure) => {
-            withdraw(entry.resign()).await;
+            withdraw(entry.delete()).await;
             return Err(failure);
         }
     };
     session.printer.get(&elected)?;
     tokio::select! {
         () = signals.next() => {}
-        () = held.ended() => return Err(lost()),
+        () = held.lost(&entry) => return Err(lost()),
     }
-    held.release(entry.resign()).await
+    held.release(&entry).await?.ok_or_else(lost)
 }
 
 fn lost() -> Failure {

@@ -124,6 +124,14 @@ fn is_retryable(status: &Status) -> bool {
     passing || !connect_errors(status).is_empty()
 }
 
+/// Whether this error says nothing about the lease, so that renewals go on while its TTL lasts: the connection broke, the member is
+/// overloaded, or users and roles have changed since the login.
+fn may_pass(status: &Status) -> bool {
+    std::error::Error::source(status).is_some()
+        || status.code() == ferrite_client::Code::ResourceExhausted
+        || ferrite_client::ServerError::OldAuthRevision.is(status)
+}
+
 /// Renews a lease until it has expired. `over` is the time at which it expires without a renewal. `answered` is
 /// called after each renewal.
 ///
@@ -149,7 +157,7 @@ pub async fn keep_alive_until_expired(
                 ttl / 3
             }
             Ok(Err(status)) if is_misconfigured(&status) => return Err(status.into()),
-            Ok(Err(status)) if !is_retryable(&status) => return Ok(()),
+            Ok(Err(status)) if !is_retryable(&status) && !may_pass(&status) => return Ok(()),
             Ok(Err(_)) | Err(_) => RENEW_PAUSE_MIN,
         };
         let next = Instant::now() + pause.max(RENEW_PAUSE_MIN);

@@ -1,14 +1,21 @@
 //! `lock`: holds a lock while a command runs or until a signal arrives.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ferrite_cli::program::Invocation;
+use rustix::process::{Signal, getpgrp};
 
 use super::text;
-use crate::child;
+use crate::child::{Child, Failed};
 use crate::concurrency::{LeaseSession, QueueEntry, Signals, canceled, expired, withdraw};
 use crate::console;
 use crate::exit::{self, Failure};
+use crate::process_tree::ProcessTree;
 use crate::session::Session;
+
+/// Time that a command has between SIGTERM and SIGKILL when its lock is lost; the same as Docker gives a container.
+const KILL_AFTER: Duration = Duration::from_secs(10);
 
 /// `lock`.
 pub async fn run(call: &Invocation) -> Result<(), Failure> {
@@ -41,30 +48,65 @@ pub async fn run(call: &Invocation) -> Result<(), Failure> {
         ];
         // Under an outer lock, the command gets the outer lock's variables, as in etcd.
         variables.retain(|(name, _)| std::env::var_os(name).is_none());
-        let mut command = std::pin::pin!(child::run(command, variables));
-        let result = tokio::select! {
-            result = &mut command => result,
-            () = held.ended() => {
-                console::err("Warning: the lock is lost (session expired), but its command is still running");
-                command.await
+        let result = match Child::start(command, variables, ferrite_os::terminate_with_parent) {
+            Ok(child) => {
+                let mut tree = ProcessTree::of(child);
+                tokio::select! {
+                    result = wait_with_signals(&mut tree, &mut signals) => result,
+                    () = held.lost(&entry) => {
+                        stop(&mut tree).await;
+                        withdraw(entry.delete()).await;
+                        return Err(expired());
+                    }
+                }
             }
+            Err(failed) => Err(failed),
         };
-        let released = held.release(entry.delete()).await;
-        return match result {
-            Ok(()) => released,
-            Err(failed) => Err(Failure::new(failed.code, failed.text)),
-        };
+        let was_held = held.release(&entry).await;
+        result.map_err(|failed| Failure::new(failed.code, failed.text))?;
+        return was_held?.ok_or_else(expired);
     }
-    let shown = entry.read().await?;
-    if shown.kvs.is_empty() {
+    let Some(shown) = entry.read().await? else {
         return Err(Failure::new(exit::ERROR, "lock lost on init"));
-    }
+    };
     session.printer.get(&shown)?;
     tokio::select! {
         () = signals.next() => {}
-        () = held.ended() => return Err(expired()),
+        () = held.lost(&entry) => return Err(expired()),
     }
-    held.release(entry.delete()).await
+    held.release(&entry).await?.ok_or_else(expired)
+}
+
+/// Waits for the command, and passes signals on to it.
+async fn wait_with_signals(tree: &mut ProcessTree, signals: &mut Signals) -> Result<(), Failed> {
+    let mut is_first = true;
+    loop {
+        let signal = tokio::select! {
+            result = tree.wait() => return result,
+            signal = signals.receive() => signal,
+        };
+        // The terminal has sent Ctrl-C to the command too, and many programs skip their cleanup at a second one.
+        if std::mem::take(&mut is_first) && signal == Signal::INT && is_in_foreground() {
+            tree.track();
+        } else {
+            tree.signal(signal);
+        }
+    }
+}
+
+/// Whether this process gets the signals that are typed at its terminal.
+fn is_in_foreground() -> bool {
+    std::fs::File::open("/dev/tty")
+        .is_ok_and(|terminal| rustix::termios::tcgetpgrp(terminal) == Ok(getpgrp()))
+}
+
+/// Ends a command whose lock is lost.
+async fn stop(tree: &mut ProcessTree) {
+    tree.signal(Signal::TERM);
+    console::err("The lock is lost; stopping the command");
+    while tokio::time::timeout(KILL_AFTER, tree.wait()).await.is_err() {
+        tree.signal(Signal::KILL);
+    }
 }
 
 fn lost_while_waiting() -> Failure {
@@ -77,9 +119,6 @@ async fn acquire(entry: &mut QueueEntry) -> Result<i64, Failure> {
         return Ok(entry.revision);
     }
     entry.wait().await?;
-    let now = entry.read().await?;
-    if now.kvs.is_empty() {
-        return Err(lost_while_waiting());
-    }
+    let now = entry.read().await?.ok_or_else(lost_while_waiting)?;
     Ok(now.header.map_or(0, |h| h.revision))
 }

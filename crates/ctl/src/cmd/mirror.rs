@@ -2,6 +2,8 @@
 //! While the destination is unavailable, writes are retried. This is safe because repeated writes have the same
 //! result.
 
+mod surplus;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,16 +11,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use ferrite_cli::program::Invocation;
 use ferrite_client::pb::{self, request_op::Request};
-use ferrite_client::{Client, Code, Status, Watcher, describe, prefix_end};
+use ferrite_client::{Client, Code, ServerError, Status, Watcher, describe, prefix_end};
 use ferrite_proto::mvccpb::{Event, event::EventType};
 
 use super::{Words, text};
 use crate::concurrency::next_events;
 use crate::console;
-use crate::exit::Failure;
+use crate::exit::{self, Failure};
+use crate::go_text::quote;
 use crate::session::Session;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_cli::progress::{Progress, Unit};
+use surplus::{Keys, Surplus};
 
 /// Interval at which the number of copied keys is printed.
 const COUNT_EVERY: Duration = Duration::from_secs(30);
@@ -39,6 +43,16 @@ pub struct Plan {
     new_prefix: Bytes,
     revision: i64,
     ops_max: usize,
+    on_surplus: OnSurplus,
+}
+
+/// What the first copy does if the destination has keys that the source lacks. The source may have deleted them since an earlier
+/// run, or another program may have written them. Only the operator knows which.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum OnSurplus {
+    Refuse,
+    Prune,
+    Merge,
 }
 
 /// Parses the arguments.
@@ -60,12 +74,29 @@ fn plan(values: &ParsedFlags, words: &Words) -> Result<Plan, Failure> {
     } else {
         dest
     };
+    let revision = values.int("rev");
+    let on_surplus = match (values.bool("prune"), values.bool("merge")) {
+        (true, true) => {
+            return Err(Failure::args(
+                "`--prune` and `--merge` cannot be set at the same time, choose one",
+            ));
+        }
+        (true, false) if revision > 1 => {
+            return Err(Failure::args(
+                "`--prune` is part of the first copy, which `--rev` skips; choose one",
+            ));
+        }
+        (true, false) => OnSurplus::Prune,
+        (false, true) => OnSurplus::Merge,
+        (false, false) => OnSurplus::Refuse,
+    };
     let ops_max = usize::try_from(values.uint("max-txn-ops")).unwrap_or(usize::MAX);
     Ok(Plan {
         destination: text(destination),
         prefix: prefix.into(),
         new_prefix: new_prefix.into(),
-        revision: values.int("rev"),
+        revision,
+        on_surplus,
         ops_max: ops_max.max(1),
     })
 }
@@ -121,10 +152,11 @@ impl Mirror {
     async fn run(&self) -> Result<(), Failure> {
         let mut revision = (self.plan.revision - 1).max(0);
         if revision == 0 {
-            revision = self.copy_all().await?;
+            revision = self.settle_surplus().await?;
+            self.copy_all(revision).await?;
         }
         let mut watcher = Watcher::new(self.source.clone(), false);
-        let (key, range_end) = self.range();
+        let (key, range_end) = range_of(&self.plan.prefix);
         watcher.add(pb::WatchCreateRequest {
             key,
             range_end,
@@ -140,18 +172,72 @@ impl Mirror {
         }
     }
 
-    fn range(&self) -> (Bytes, Bytes) {
-        let prefix = &self.plan.prefix;
-        if prefix.is_empty() {
-            return (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
+    /// Deals with the keys that only the destination has. Returns the revision of the source with which it was compared.
+    async fn settle_surplus(&self) -> Result<i64, Failure> {
+        let plan = &self.plan;
+        let source = Keys::open(&self.source, &plan.prefix)
+            .await?
+            .at_first_revision();
+        let revision = source.header.revision;
+        if plan.on_surplus == OnSurplus::Merge {
+            return Ok(revision);
         }
-        (prefix.clone(), prefix_end(prefix))
+        let destination = Keys::open(&self.destination, &plan.new_prefix).await;
+        let destination = destination.map_err(|status| Failure {
+            cause: ServerError::PermissionDenied.is(&status).then(|| {
+                "make-mirror reads the destination to find keys that the source lacks; --merge skips that".to_owned()
+            }),
+            ..status.into()
+        })?;
+        let objection = self.objection_to_pruning(&source, &destination);
+        let mut surplus = Surplus {
+            source,
+            destination,
+        };
+        let Some(first) = surplus.next().await? else {
+            return Ok(revision);
+        };
+        if plan.on_surplus == OnSurplus::Refuse {
+            return Err(refusal(&first, surplus).await?);
+        }
+        if let Some(objection) = objection {
+            return Err(Failure::new(exit::ERROR, objection));
+        }
+        let (mut batch, mut next, mut count) = (Vec::new(), Some(first), 0_u64);
+        while let Some(key) = next {
+            batch.push(delete(key));
+            count += 1;
+            next = surplus.next().await?;
+            if batch.len() == plan.ops_max || next.is_none() {
+                self.write(std::mem::take(&mut batch)).await?;
+            }
+        }
+        console::err(&format!("Deleted {} that the source lacks", keys(count)));
+        Ok(revision)
     }
 
-    /// Copies all existing keys and returns the revision at which they were read.
-    async fn copy_all(&self) -> Result<i64, Failure> {
-        let (mut key, range_end) = self.range();
-        let mut revision = 0;
+    /// Returns why `--prune` would delete keys that the operator hardly means.
+    fn objection_to_pruning(
+        &self,
+        source: &Keys<'_>,
+        destination: &Keys<'_>,
+    ) -> Option<&'static str> {
+        let (from, to) = (&self.plan.prefix, &self.plan.new_prefix);
+        // With equal prefixes, a cluster has no keys that it lacks. A copy of it can have the same ID.
+        let overlap = from != to && (from.starts_with(to) || to.starts_with(from));
+        if overlap && source.header.cluster_id == destination.header.cluster_id {
+            return Some(
+                "--prune would delete keys of the source: the destination is the same cluster, and the prefixes overlap",
+            );
+        }
+        source.is_at_end().then_some(
+            "the source has no keys to mirror, so --prune would empty the destination; if you mean that, use etcdctl del there",
+        )
+    }
+
+    /// Copies all keys that exist at this revision.
+    async fn copy_all(&self, revision: i64) -> Result<(), Failure> {
+        let (mut key, range_end) = range_of(&self.plan.prefix);
         loop {
             let request = pb::RangeRequest {
                 key,
@@ -161,16 +247,13 @@ impl Mirror {
                 ..Default::default()
             };
             let page = self.source.kv().range(request).await?.into_inner();
-            if revision == 0 {
-                revision = page.header.as_ref().map_or(0, |h| h.revision);
-            }
             for pair in &page.kvs {
                 let op = put(self.renamed(&pair.key), pair.value.clone());
                 self.write(vec![op]).await?;
             }
             match page.kvs.last() {
                 Some(last) if page.more => key = [&last.key[..], b"\0"].concat().into(),
-                _ => return Ok(revision),
+                _ => return Ok(()),
             }
         }
     }
@@ -187,10 +270,7 @@ impl Mirror {
         let key = self.renamed(&pair.key);
         Some(match event.r#type() {
             EventType::Put => put(key, pair.value.clone()),
-            EventType::Delete => Request::RequestDeleteRange(pb::DeleteRangeRequest {
-                key,
-                ..Default::default()
-            }),
+            EventType::Delete => delete(key),
         })
     }
 
@@ -230,6 +310,45 @@ fn put(key: Bytes, value: Bytes) -> Request {
         key,
         value,
         ..Default::default()
+    })
+}
+
+fn delete(key: Bytes) -> Request {
+    Request::RequestDeleteRange(pb::DeleteRangeRequest {
+        key,
+        ..Default::default()
+    })
+}
+
+/// Returns the key and the range end for all keys with this prefix.
+fn range_of(prefix: &Bytes) -> (Bytes, Bytes) {
+    if prefix.is_empty() {
+        return (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
+    }
+    (prefix.clone(), prefix_end(prefix))
+}
+
+fn keys(count: u64) -> String {
+    format!("{count} key{}", if count == 1 { "" } else { "s" })
+}
+
+/// Counts the keys that only the destination has, and returns the failure that names the choices.
+async fn refusal(first: &[u8], mut rest: Surplus<'_>) -> Result<Failure, Status> {
+    let mut count = 1;
+    while rest.next().await?.is_some() {
+        count += 1;
+    }
+    let message = format!(
+        "the destination has {} that the source lacks, such as {}",
+        keys(count),
+        quote(first)
+    );
+    Ok(Failure {
+        hint: Some(
+            "Nothing was written. Add --prune to delete such keys, or --merge to keep them."
+                .to_owned(),
+        ),
+        ..Failure::new(exit::ERROR, message)
     })
 }
 

@@ -223,14 +223,7 @@ fn a_lock_ends_when_its_only_member_is_gone() {
         Running::start(Path::new("sh"), &[&merged[..], &args, command].concat())
     };
     let until = |lock: &Running, end: &str| while !lock.line().starts_with(end) {};
-    // The command ends when the file is there.
-    let scratch = tempfile::tempdir().unwrap();
-    let stop = scratch.path().join("stop");
-    let command = format!(
-        "echo mine; until [ -e '{}' ]; do sleep 0.1; done",
-        stop.display()
-    );
-    let mut busy = lock("l", &["--", "sh", "-c", &command]);
+    let mut busy = lock("l", &["--", "sh", "-c", "echo mine; sleep 100"]);
     until(&busy, "mine");
     let mut waiting = lock("l", &[]);
     let mut held = lock("m", &[]);
@@ -251,15 +244,14 @@ fn a_lock_ends_when_its_only_member_is_gone() {
     cluster.member(0).kill9();
     until(&held, "Error: session expired");
     until(&waiting, "Error: mutex: session is expired");
-    until(&busy, "Warning: the lock is lost");
-    std::fs::write(&stop, "").unwrap();
+    until(&busy, "The lock is lost; stopping the command");
     until(&busy, "Error: session expired");
     for lock in [&mut held, &mut waiting, &mut busy] {
         assert_eq!(lock.end(), Some(1));
     }
 }
 
-/// `etcdctl` notices a revoked lease at the next renewal, which is due after a third of the 60 seconds of a candidate.
+/// The leader sees its key disappear, and the other candidate then finds its own missing.
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn candidates_give_up_when_their_leases_end() {
@@ -279,11 +271,19 @@ fn candidates_give_up_when_their_leases_end() {
         let all = [&["--endpoints", endpoint][..], args].concat();
         run(&program, &[], &all, b"").stdout
     };
-    eventually("two leases", || {
-        call(&["lease", "list"]).starts_with("found 2 leases")
-    });
-    for lease in call(&["lease", "list"]).lines().skip(1) {
-        call(&["lease", "revoke", lease]);
+    let keys = || {
+        call(&[
+            "get",
+            "e/",
+            "--prefix",
+            "--keys-only",
+            "--sort-by=CREATE",
+            "--order=DESCEND",
+        ])
+    };
+    eventually("two keys", || keys().split_whitespace().count() == 2);
+    for key in keys().split_whitespace() {
+        call(&["lease", "revoke", key.trim_start_matches("e/")]);
     }
     for candidate in [&mut leader, &mut waiting] {
         until(candidate, "Error: elect: session expired");

@@ -11,6 +11,7 @@ mod endpoint;
 mod kubernetes;
 mod lifecycle;
 mod lock;
+mod lock_command;
 mod maintenance;
 mod mirror;
 mod oracle;

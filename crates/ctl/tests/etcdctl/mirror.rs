@@ -178,3 +178,96 @@ async fn a_destination_with_tls_and_users_is_written_to() {
     eventually("a change", || keys() == "a\none\nb\ntwo\n");
     drop(running);
 }
+
+#[test]
+fn keys_that_the_source_lacks_are_deleted_or_kept_only_on_request() {
+    let [source, target] = [0, 1].map(|_| cluster_of(ServerKind::Ferrite, 1, &[]));
+    let (from, to) = (source.member(0).address(), target.member(0).address());
+    let words = [
+        "--endpoints",
+        from,
+        "make-mirror",
+        "--prefix=a/",
+        "--dest-prefix=z/",
+        to,
+    ];
+    let start = |more: &[&str]| Running::start(&ferrite_etcdctl(), &[&words[..], more].concat());
+    let refused = |more: &[&str]| {
+        let run = ctl(&[&words[..], more].concat());
+        (run.code.unwrap(), run.stderr)
+    };
+    let arrives = |expected: &str| eventually(expected, || keys(to) == expected);
+    put(to, &["put", "other", "stays"]);
+    put(from, &["put", "a/1", "one"]);
+    put(from, &["put", "a/2", "two"]);
+    let running = start(&[]);
+    arrives("other\nstays\nz/1\none\nz/2\ntwo\n");
+    drop(running);
+    // A second run needs no flag while the source has every key.
+    put(from, &["put", "a/2", "new"]);
+    let running = start(&[]);
+    arrives("other\nstays\nz/1\none\nz/2\nnew\n");
+    drop(running);
+
+    put(from, &["del", "a/1"]);
+    put(from, &["put", "a/3", "three"]);
+    let before = keys(to);
+    let expected = "Error: the destination has 1 key that the source lacks, such as \"z/1\"\n\
+        Nothing was written. Add --prune to delete such keys, or --merge to keep them.\n";
+    assert_eq!(refused(&[]), (1, expected.to_owned()));
+    assert_eq!(refused(&["--prune", "--merge"]).0, 128);
+    assert_eq!(refused(&["--prune", "--rev=2"]).0, 128);
+    let mistyped = refused(&["--prune", "--prefix=b/"]).1;
+    assert!(
+        mistyped.contains("would empty the destination"),
+        "{mistyped}"
+    );
+    assert_eq!(keys(to), before);
+    let into_itself = ctl_at(
+        from,
+        &[
+            "make-mirror",
+            "--prefix=a/",
+            "--no-dest-prefix",
+            "--prune",
+            from,
+        ],
+    );
+    assert!(
+        into_itself
+            .stderr
+            .contains("would delete keys of the source"),
+        "{into_itself:?}"
+    );
+
+    let running = start(&["--merge"]);
+    arrives("other\nstays\nz/1\none\nz/2\nnew\nz/3\nthree\n");
+    drop(running);
+    let _running = start(&["--prune"]);
+    arrives("other\nstays\nz/2\nnew\nz/3\nthree\n");
+}
+
+#[test]
+fn pruning_compares_more_keys_than_one_page_holds() {
+    let fast = ["--unsafe-no-fsync", "--max-txn-ops=3000"];
+    let [source, target] = [0, 1].map(|_| cluster_of(ServerKind::Ferrite, 1, &fast));
+    let (from, to) = (source.member(0).address(), target.member(0).address());
+    for (endpoint, step) in [(from, 2), (to, 1)] {
+        let puts = (0..2_500)
+            .step_by(step)
+            .map(|at| format!("put k{at:04} v\n"));
+        let txn = format!("\n{}\n\n", puts.collect::<String>());
+        let written = run(
+            &ferrite_etcdctl(),
+            &[],
+            &["--endpoints", endpoint, "txn"],
+            txn.as_bytes(),
+        );
+        assert_eq!(written.code, Some(0), "{written:?}");
+    }
+    let refused = ctl_at(from, &["make-mirror", to]).stderr;
+    assert!(refused.contains("has 1250 keys that"), "{refused}");
+    let args = ["--endpoints", from, "make-mirror", "--prune", to];
+    let _running = Running::start(&ferrite_etcdctl(), &args);
+    eventually("equal keys", || keys(to) == keys(from));
+}
