@@ -37,7 +37,13 @@ pub struct Caller {
     deadline: Option<Instant>,
     connection: ConnectionId,
     record: CallRecord,
+    is_authorized: bool,
 }
+
+/// An extension of a request that the member makes to complete a call whose rights it has checked. Neither the credentials nor the
+/// client's limits apply to it.
+#[derive(Debug, Clone, Copy)]
+pub struct Authorized;
 
 /// An extension of a request that the deadline of its call does not apply to.
 #[derive(Debug, Clone, Copy)]
@@ -63,7 +69,13 @@ impl Caller {
         caller.record = extensions.get().cloned().unwrap_or_default();
         let deadline = caller.record.deadline();
         caller.deadline = deadline.filter(|_| extensions.get::<NoDeadline>().is_none());
+        caller.is_authorized = extensions.get::<Authorized>().is_some();
         caller
+    }
+
+    /// Whether the request has the extension [`Authorized`].
+    pub fn is_authorized(&self) -> bool {
+        self.is_authorized
     }
 
     /// Returns the record of the call.
@@ -94,6 +106,7 @@ impl Caller {
             deadline: None,
             connection: ConnectionId::default(),
             record: CallRecord::default(),
+            is_authorized: false,
         }
     }
 

@@ -1,7 +1,7 @@
 //! Permission checks that the services make before they act for a caller.
 
 use ferrite_apply::Response as Applied;
-use ferrite_auth::{AuthInfo, Checker, Error as AuthError, State};
+use ferrite_auth::{AuthInfo, Checker, Error as AuthError, ROOT, State};
 use ferrite_membership::Version;
 use ferrite_node::Error;
 use ferrite_node::admission::limits::{Demand, Reservation};
@@ -43,6 +43,13 @@ impl ReadPermission {
 
 impl LocalMember {
     async fn auth_info(&self, caller: &Caller) -> Result<Option<AuthInfo>, Error> {
+        if caller.is_authorized() {
+            // Every member checks the user of an entry. The call's record keeps the client's user.
+            return Ok(self.node.auth().enabled().then(|| AuthInfo {
+                username: ROOT.into(),
+                revision: ANY_AUTH_REVISION,
+            }));
+        }
         let auth_info = self.authenticator.auth_info(&self.node, caller).await?;
         if let Some(auth_info) = &auth_info {
             caller.record().set_user(&auth_info.name());
@@ -131,7 +138,7 @@ impl LocalMember {
         caller: &Caller,
         check: impl FnOnce(&State, &AuthInfo) -> Result<(), AuthError> + Send,
     ) -> Result<ReadPermission, Status> {
-        if !self.node.auth().enabled() {
+        if !self.node.auth().enabled() || caller.is_authorized() {
             return Ok(ReadPermission { revision: 0 });
         }
         caller.record().enter(Stage::Auth);
@@ -217,7 +224,7 @@ impl LocalMember {
     /// # Errors
     /// Returns the status for the client.
     pub async fn limit(&self, caller: &Caller, demand: Demand<'_>) -> Result<Reservation, Status> {
-        let Some(limiter) = &self.limiter else {
+        let Some(limiter) = self.limiter.as_ref().filter(|_| !caller.is_authorized()) else {
             return Ok(Reservation::default());
         };
         // Boxed, so that calls on a member without limits stay small.

@@ -25,7 +25,7 @@ use super::kv::KvService;
 use super::lease::LeaseService;
 use super::partial_response::{PartialResponse, Segmented};
 use super::watch_budget::{self, Taken, WatchBudget};
-use crate::grpc::credentials::{Caller, NoDeadline};
+use crate::grpc::credentials::{Authorized, Caller, NoDeadline};
 use crate::grpc::status;
 use crate::telemetry::call_record::{CallRecord, Stage};
 use crate::telemetry::spans::SpanContext;
@@ -58,6 +58,18 @@ impl InternalClient {
             kv: kv.clone(),
             lease: lease.clone(),
             metadata,
+            extensions,
+        }
+    }
+
+    /// Returns a client whose calls need no rights. It may only touch keys for which a call of this client has passed the check.
+    pub fn authorized(&self) -> Self {
+        let mut extensions = self.extensions.clone();
+        extensions.insert(Authorized);
+        InternalClient {
+            kv: self.kv.clone(),
+            lease: self.lease.clone(),
+            metadata: self.metadata.clone(),
             extensions,
         }
     }

@@ -2,6 +2,10 @@
 //!
 //! A contender's key is the name, a slash and its lease. The contender with the oldest key is the holder. Each other
 //! contender waits for the key just before its own, so that a release wakes one contender and not all.
+//!
+//! Rights are checked once, as for a watch: the transaction of [`enter`] needs them for reading the queue and for writing the key.
+//! Waiting and leaving need none. A wait can outlast the token, and a call that failed at its turn would leave a key that holds the
+//! lock. It must not delete that key, because a repetition of the call may hold the lock with it.
 
 use bytes::Bytes;
 use ferrite_mvcc::RequestError;
@@ -75,6 +79,7 @@ impl Contender {
         client: &InternalClient,
         prefix: &Bytes,
     ) -> Result<Option<ResponseHeader>, Status> {
+        let client = &client.authorized();
         wait_for_turn(client, prefix, self.revision).await?;
         let own = RangeRequest {
             key: self.key.clone(),
@@ -134,7 +139,7 @@ impl Entered {
                 false => self.contender.deletion_unless_first(prefix),
             };
             // If this fails, the key is deleted when its lease expires.
-            let _left = client.txn(deletion).await;
+            let _left = client.authorized().txn(deletion).await;
         }
         done
     }
