@@ -6,7 +6,7 @@
 //! endpoint responds, a call waits instead of failing.
 
 mod login;
-mod reset;
+pub(crate) mod reset;
 mod subchannel;
 
 use std::future::Future;
@@ -187,6 +187,11 @@ impl Channel {
             Err(error) => Err(ConfigError::Dial(error)),
         }
     }
+}
+
+/// Whether the call itself has asked for this error instead of a wait, as one from the client of a proxy can.
+fn refuses_to_wait(parts: &Parts, status: &Status) -> bool {
+    parts.headers.contains_key(HAS_LEADER) && ServerError::NoLeader.is(status)
 }
 
 /// Returns why each endpoint could not be connected. Empty if one is connected.
@@ -405,10 +410,7 @@ impl Shared {
                             excluded[index] = true;
                         }
                         Attempt::TokenRefused(status) => {
-                            // No login replaces a token that the call has brought, as from the client of a proxy.
-                            let is_final = parts.headers.contains_key(TOKEN)
-                                || parts.uri.path() == login::PATH;
-                            if is_final || logins == login::LOGINS_MAX {
+                            if !login::can_help(parts) || logins == login::LOGINS_MAX {
                                 return Err(status);
                             }
                             if logins > 0 {
@@ -432,8 +434,10 @@ impl Shared {
                 }
             }
             if excluded.iter().all(|e| *e) {
-                if give_up.is_some_and(|at| Instant::now() >= at) {
-                    return Err(Status::unavailable(last.take().unwrap_or_default()));
+                let status = Status::unavailable(last.clone().unwrap_or_default());
+                if give_up.is_some_and(|at| Instant::now() >= at) || refuses_to_wait(parts, &status)
+                {
+                    return Err(status);
                 }
                 tokio::time::sleep(backoff).await;
                 backoff = (backoff * 2).min(BACKOFF_MAX);

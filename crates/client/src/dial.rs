@@ -120,6 +120,9 @@ async fn handshake(endpoint: &Endpoint, config: &Config) -> Result<SendRequest<B
         .timer(TokioTimer::new())
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        // The library resets a stream if its response arrives after the call has ended, and counts these resets over the lifetime
+        // of the connection. Any limit would let the timeouts of some calls end all others.
+        .max_local_error_reset_streams(None)
         .keep_alive_interval(
             (!config.keepalive_time.is_zero())
                 .then(|| config.keepalive_time.max(KEEPALIVE_TIME_MIN)),

@@ -30,6 +30,7 @@ mod probe;
 mod socket;
 pub mod status;
 pub mod status_reader;
+pub mod stream_end;
 mod urls;
 mod watcher;
 

@@ -1,10 +1,11 @@
-//! Cache of read responses. A response is kept until a key in its range is written through this proxy.
+//! Cache of read responses. A response is used for [`LIFETIME`], or until a key in its range is written through this proxy.
 //!
-//! Only serializable reads are answered from the cache, because they may return old data. Only writes through this
-//! proxy invalidate a response, so clients that need the writes of others must use linearizable reads. Each response
-//! is cached for one auth token, so that no client gets a key that it may not read.
+//! Only serializable reads are answered from the cache, because they may return old data. The proxy does not see what clients change
+//! at a member: keys, users, roles and compactions. The lifetime bounds how long such a change stays unnoticed. Each response is cached
+//! for one auth token, so that no client gets a key that it may not read.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ferrite_client::pb;
@@ -17,6 +18,10 @@ pub const ENTRIES_MAX: usize = 2048;
 /// not fit into a proxy's memory.
 const BYTES_MAX: usize = 64 << 20;
 
+/// How long after a request was sent to a member its response is used. A member that loses its leader serves old data for about as
+/// long before it notices, and a read that clients repeat all the time still reaches a member only once a second.
+pub const LIFETIME: Duration = Duration::from_secs(1);
+
 /// The token and the request, encoded as bytes.
 type Key = Vec<u8>;
 /// A key and a range end, as in requests.
@@ -25,6 +30,7 @@ type Range = (Bytes, Bytes);
 struct Entry {
     answer: pb::RangeResponse,
     bytes: usize,
+    expires: Instant,
     /// Counter value of the last use.
     used: u64,
     range: Option<Range>,
@@ -44,17 +50,6 @@ pub struct Cache {
     compacted: i64,
     /// The newest revision that a write through this proxy created.
     written: i64,
-}
-
-/// The result of a lookup.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Lookup {
-    /// The cached response.
-    Hit(pb::RangeResponse),
-    /// The requested revision is compacted.
-    Compacted,
-    /// The response is not cached.
-    Miss,
 }
 
 impl Default for Cache {
@@ -111,24 +106,33 @@ impl Cache {
     }
 
     /// Looks up the response to a serializable request.
-    pub fn get(&mut self, token: &[u8], request: &pb::RangeRequest) -> Lookup {
+    pub fn get(
+        &mut self,
+        token: &[u8],
+        request: &pb::RangeRequest,
+        now: Instant,
+    ) -> Option<pb::RangeResponse> {
         let key = Self::key(token, request);
-        if request.revision > 0 && request.revision < self.compacted {
+        let entry = self.entries.get_mut(&key)?;
+        if entry.expires <= now || (1..self.compacted).contains(&request.revision) {
             self.remove(&key);
-            return Lookup::Compacted;
+            return None;
         }
         self.clock += 1;
-        let Some(entry) = self.entries.get_mut(&key) else {
-            return Lookup::Miss;
-        };
         self.by_use.remove(&entry.used);
         entry.used = self.clock;
         self.by_use.insert(self.clock, key);
-        Lookup::Hit(entry.answer.clone())
+        Some(entry.answer.clone())
     }
 
-    /// Caches a response. Later lookups treat the request as serializable.
-    pub fn add(&mut self, token: &[u8], request: &pb::RangeRequest, answer: &pb::RangeResponse) {
+    /// Caches the response to a request that was sent at `sent`. Later lookups treat the request as serializable.
+    pub fn add(
+        &mut self,
+        token: &[u8],
+        request: &pb::RangeRequest,
+        answer: &pb::RangeResponse,
+        sent: Instant,
+    ) {
         let bytes = answer.encoded_len();
         let revision = answer.header.as_ref().map_or(0, |header| header.revision);
         // The response is outdated: a write happened in the meantime, or the member lags behind.
@@ -153,7 +157,7 @@ impl Cache {
             };
             self.remove(&oldest);
         }
-        // A response at a fixed revision never becomes outdated.
+        // No write changes a response at a fixed revision.
         let range = (request.revision == 0)
             .then(|| (compact_copy(&request.key), compact_copy(&request.range_end)));
         if let Some(range) = &range {
@@ -173,6 +177,7 @@ impl Cache {
                 ..*answer
             },
             bytes: bytes + key.len(),
+            expires: sent + LIFETIME,
             used: self.clock,
             range,
         };
@@ -226,7 +231,7 @@ impl Cache {
         self.written = self.written.max(revision);
     }
 
-    /// Records the compacted revision. Later lookups before it return [`Lookup::Compacted`].
+    /// Records the compacted revision. Later lookups before it find nothing.
     pub fn compact(&mut self, revision: i64) {
         self.compacted = self.compacted.max(revision);
     }
@@ -246,7 +251,11 @@ impl Cache {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
     use super::*;
+
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
     fn range(key: &'static str, end: &'static str) -> pb::RangeRequest {
         pb::RangeRequest {
@@ -265,10 +274,21 @@ mod tests {
     }
 
     fn kept(cache: &mut Cache, request: &pb::RangeRequest) -> Option<i64> {
-        match cache.get(b"", request) {
-            Lookup::Hit(answer) => Some(answer.count),
-            Lookup::Compacted => Some(-1),
-            Lookup::Miss => None,
+        cache.get(b"", request, *START).map(|answer| answer.count)
+    }
+
+    #[test]
+    fn a_response_expires_however_often_it_is_used() {
+        for revision in [0, 5] {
+            let mut cache = Cache::default();
+            let request = pb::RangeRequest {
+                revision,
+                ..range("a", "")
+            };
+            cache.add(b"", &request, &answer(1), *START);
+            assert!(cache.get(b"", &request, *START + LIFETIME / 2).is_some());
+            assert_eq!(cache.get(b"", &request, *START + LIFETIME), None);
+            assert!(cache.is_empty());
         }
     }
 
@@ -292,7 +312,7 @@ mod tests {
         ] {
             let mut cache = Cache::default();
             for request in &ranges {
-                cache.add(b"", request, &answer(1));
+                cache.add(b"", request, &answer(1), *START);
             }
             cache.invalidate(write.0.as_bytes(), write.1.as_bytes());
             let found = ranges
@@ -309,13 +329,10 @@ mod tests {
             serializable: false,
             ..range("a", "")
         };
-        cache.add(b"alice", &linearizable, &answer(1));
-        assert!(matches!(
-            cache.get(b"alice", &range("a", "")),
-            Lookup::Hit(_)
-        ));
-        assert_eq!(cache.get(b"bob", &range("a", "")), Lookup::Miss);
-        assert_eq!(cache.get(b"", &range("a", "")), Lookup::Miss);
+        cache.add(b"alice", &linearizable, &answer(1), *START);
+        assert!(cache.get(b"alice", &range("a", ""), *START).is_some());
+        assert_eq!(cache.get(b"bob", &range("a", ""), *START), None);
+        assert_eq!(cache.get(b"", &range("a", ""), *START), None);
     }
 
     #[test]
@@ -325,13 +342,13 @@ mod tests {
             revision,
             ..range("a", "")
         };
-        cache.add(b"", &at(5), &answer(5));
+        cache.add(b"", &at(5), &answer(5), *START);
         cache.invalidate(b"a", b"");
         assert_eq!(kept(&mut cache, &at(5)), Some(5));
         cache.compact(7);
-        assert_eq!(kept(&mut cache, &at(5)), Some(-1));
+        assert_eq!(kept(&mut cache, &at(5)), None);
         assert_eq!(kept(&mut cache, &at(7)), None);
-        cache.add(b"", &at(6), &answer(6));
+        cache.add(b"", &at(6), &answer(6), *START);
         assert!(cache.is_empty());
     }
 
@@ -347,9 +364,9 @@ mod tests {
             ..Default::default()
         };
         cache.wrote(7);
-        cache.add(b"", &range("a", ""), &at(6));
+        cache.add(b"", &range("a", ""), &at(6), *START);
         assert_eq!(kept(&mut cache, &range("a", "")), None);
-        cache.add(b"", &range("a", ""), &at(7));
+        cache.add(b"", &range("a", ""), &at(7), *START);
         assert_eq!(kept(&mut cache, &range("a", "")), Some(7));
     }
 
@@ -361,10 +378,10 @@ mod tests {
             ..range("a", "")
         };
         for revision in 1..=ENTRIES_MAX as i64 {
-            cache.add(b"", &at(revision), &answer(revision));
+            cache.add(b"", &at(revision), &answer(revision), *START);
         }
         assert_eq!(kept(&mut cache, &at(1)), Some(1));
-        cache.add(b"", &at(9_999), &answer(9_999));
+        cache.add(b"", &at(9_999), &answer(9_999), *START);
         assert_eq!(cache.len(), ENTRIES_MAX);
         assert_eq!(kept(&mut cache, &at(1)), Some(1));
         assert_eq!(kept(&mut cache, &at(2)), None);

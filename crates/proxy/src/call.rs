@@ -14,6 +14,8 @@ const TOKEN: &str = "token";
 const AUTHORIZATION: &str = "authorization";
 /// Metadata key of the call's timeout.
 const TIMEOUT: &str = "grpc-timeout";
+/// Metadata key by which a call asks for an error while there is no leader.
+const HAS_LEADER: &str = "hasleader";
 
 /// A future that a layer returns.
 pub type KvFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, Status>> + Send + 'a>>;
@@ -23,6 +25,7 @@ pub type KvFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, Status>> + Send
 pub struct Caller {
     token: Option<MetadataValue<Ascii>>,
     timeout: Option<MetadataValue<Ascii>>,
+    has_leader: Option<MetadataValue<Ascii>>,
 }
 
 impl Caller {
@@ -35,15 +38,16 @@ impl Caller {
                 .or_else(|| metadata.get(AUTHORIZATION))
                 .cloned(),
             timeout: metadata.get(TIMEOUT).cloned(),
+            has_leader: metadata.get(HAS_LEADER).cloned(),
         }
     }
 
-    /// Returns the same caller without a timeout, for work that outlives the call.
+    /// Returns the same caller with only its token, for work that outlives the call.
     #[must_use]
     pub fn without_timeout(&self) -> Self {
         Caller {
             token: self.token.clone(),
-            timeout: None,
+            ..Caller::default()
         }
     }
 
@@ -62,6 +66,9 @@ impl Caller {
         }
         if let Some(timeout) = &self.timeout {
             metadata.insert(TIMEOUT, timeout.clone());
+        }
+        if let Some(has_leader) = &self.has_leader {
+            metadata.insert(HAS_LEADER, has_leader.clone());
         }
         request
     }

@@ -1,6 +1,7 @@
 //! The KV service: answers reads from the cache if possible and sends everything else to the members.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use ferrite_client::pb::{self, RequestOp, ResponseOp, request_op, response_op};
 use ferrite_metrics::Metrics;
@@ -8,7 +9,7 @@ use ferrite_proto::etcdserverpb::kv_server::Kv;
 use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
-use crate::cache::{Cache, Lookup};
+use crate::cache::Cache;
 use crate::call::{self, Caller, SharedKv};
 
 /// Implements the KV service; see the module documentation.
@@ -57,7 +58,13 @@ impl KvService {
 
     /// Caches the reads of a transaction if it wrote nothing. Otherwise a read could precede a write of the same
     /// transaction, and its data would be older than the transaction's revision.
-    fn cache_reads(&self, caller: &Caller, requests: &[RequestOp], answer: &pb::TxnResponse) {
+    fn cache_reads(
+        &self,
+        caller: &Caller,
+        requests: &[RequestOp],
+        answer: &pb::TxnResponse,
+        sent: Instant,
+    ) {
         let mut cache = self.cache.lock();
         for (request, read) in requests.iter().zip(&answer.responses) {
             if let (
@@ -67,7 +74,7 @@ impl KvService {
             {
                 let mut read = read.clone();
                 read.header.clone_from(&answer.header);
-                cache.add(caller.token(), request, &read);
+                cache.add(caller.token(), request, &read, sent);
             }
         }
         self.count(&cache);
@@ -129,25 +136,18 @@ impl Kv for KvService {
     ) -> Result<Response<pb::RangeResponse>, Status> {
         let caller = Caller::of(request.metadata());
         let request = request.into_inner();
+        let now = Instant::now();
         if request.serializable {
-            let found = self.cache.lock().get(caller.token(), &request);
-            match found {
-                Lookup::Hit(answer) => {
-                    self.metrics.cache_hits.inc();
-                    return Ok(Response::new(answer));
-                }
-                Lookup::Compacted => {
-                    self.metrics.cache_hits.inc();
-                    return Err(Status::out_of_range(
-                        "etcdserver: mvcc: required revision has been compacted",
-                    ));
-                }
-                Lookup::Miss => self.metrics.cache_misses.inc(),
+            let found = self.cache.lock().get(caller.token(), &request, now);
+            if let Some(answer) = found {
+                self.metrics.cache_hits.inc();
+                return Ok(Response::new(answer));
             }
+            self.metrics.cache_misses.inc();
         }
         let answer = call::range(&*self.kv, &caller, request.clone()).await?;
         let mut cache = self.cache.lock();
-        cache.add(caller.token(), &request, &answer);
+        cache.add(caller.token(), &request, &answer, now);
         self.count(&cache);
         drop(cache);
         Ok(Response::new(answer))
@@ -199,6 +199,7 @@ impl Kv for KvService {
         // A compare can reveal a change that this proxy has not seen, so invalidate the compared keys too.
         let compared = request.compare.iter();
         ranges.extend(compared.map(|one| (one.key.clone(), one.range_end.clone())));
+        let sent = Instant::now();
         let answer = call::txn(&*self.kv, &caller, request.clone());
         let header = |answer: &pb::TxnResponse| answer.header.filter(|_| !reads_only);
         let answer = self.write(&ranges, answer, header).await?;
@@ -207,7 +208,7 @@ impl Kv for KvService {
                 true => &request.success,
                 false => &request.failure,
             };
-            self.cache_reads(&caller, taken, &answer);
+            self.cache_reads(&caller, taken, &answer, sent);
         }
         Ok(Response::new(answer))
     }

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ferrite_client::stream_end::relay;
 use ferrite_client::{Channel, Client};
 use ferrite_metrics::Metrics;
 use ferrite_proto::etcdserverpb::kv_server::KvServer;
@@ -177,7 +178,7 @@ impl Services {
             }))
         });
         match self.channel.clone().call(request).await {
-            Ok(response) => response,
+            Ok(response) => relay(response),
             Err(status) => strip_status(&status).into_http(),
         }
     }

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ferrite_client::pb::watch_request::RequestUnion;
-use ferrite_client::{Client, Code, describe, pb};
+use ferrite_client::{Client, Code, code_name, pb};
 use ferrite_metrics::Metrics;
 use ferrite_proto::etcdserverpb::watch_server::Watch;
 use tonic::codegen::BoxStream;
@@ -91,6 +91,12 @@ impl Watch for WatchService {
         tokio::spawn(stream.run(request.into_inner(), required));
         Ok(Response::new(queued))
     }
+}
+
+/// Formats the reason for a refused watcher as a member does.
+fn cancel_reason(status: &Status) -> String {
+    let (code, message) = (code_name(status.code()), status.message());
+    format!("rpc error: code = {code} desc = {message}")
 }
 
 /// The stream of one client.
@@ -171,11 +177,11 @@ impl ClientStream {
             Ok(answer) => answer.header.unwrap_or_default(),
             // A refusal would be final. After this error, the client creates its watchers again.
             Err(status) if status.code() == Code::Unavailable => return self.outlet.end(status),
-            Err(status) => return self.refuse(describe(&status)).await,
+            Err(status) => return self.refuse(cancel_reason(&status)).await,
         };
         let end = &create.range_end;
         if !end.is_empty() && end[..] != *b"\0" && *end <= create.key {
-            return self.refuse(String::new()).await;
+            return self.refuse("mvcc: watcher range is empty".to_owned()).await;
         }
         let id = match create.watch_id {
             0 => {
@@ -213,7 +219,8 @@ impl ClientStream {
         create: &pb::WatchCreateRequest,
     ) -> Result<pb::RangeResponse, Status> {
         let (key, range_end) = match create.key.is_empty() {
-            // An empty key watches the whole key space.
+            // A read cannot have an empty key. For a member's watch it means the smallest one.
+            true if self.shared.namespace.is_empty() => ("\0".into(), create.range_end.clone()),
             true => ("\0".into(), "\0".into()),
             false => (create.key.clone(), create.range_end.clone()),
         };

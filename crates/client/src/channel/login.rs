@@ -5,15 +5,23 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use ferrite_proto::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient};
+use http::header::AUTHORIZATION;
+use http::request::Parts;
 use tonic::Status;
 
-use super::{Channel, Shared};
+use super::{Channel, Shared, TOKEN};
 use crate::error::ServerError;
 
 /// Maximum number of tokens fetched for one call. A server that rejects more new tokens is broken.
 pub(super) const LOGINS_MAX: usize = 100;
 /// Path of the call that fetches a token. It needs none itself.
-pub(super) const PATH: &str = "/etcdserverpb.Auth/Authenticate";
+const PATH: &str = "/etcdserverpb.Auth/Authenticate";
+
+/// Whether a login can replace the token of this call. It cannot replace one that the call has brought, as from the client of a proxy.
+pub(super) fn can_help(call: &Parts) -> bool {
+    let has_own = call.headers.contains_key(TOKEN) || call.headers.contains_key(AUTHORIZATION);
+    !has_own && call.uri.path() != PATH
+}
 
 /// User name and password.
 #[derive(Clone)]

@@ -6,8 +6,8 @@ use h2::Reason;
 use tonic::Status;
 
 /// The reason for which the server reset the stream of a failed call; `None` if the connection broke.
-pub(super) fn reason(error: &hyper::Error) -> Option<Reason> {
-    let mut source: Option<&(dyn Error + 'static)> = Some(error);
+pub(crate) fn reason(error: &(dyn Error + 'static)) -> Option<Reason> {
+    let mut source = Some(error);
     while let Some(error) = source {
         if let Some(error) = error.downcast_ref::<h2::Error>() {
             return error.reason().filter(|_| error.is_reset());

@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ferrite_client::stream_end;
 use http::{HeaderMap, Response};
 use http_body::{Body as _, Frame, SizeHint};
 use tokio::time::{Instant, Sleep};
@@ -64,7 +65,8 @@ pub async fn enforce(
     }
 }
 
-/// A response body that ends at the deadline.
+/// A response body that fails at the deadline, so that its stream is reset with CANCEL. gRPC clients report that as
+/// `DeadlineExceeded`. Trailers could arrive in the middle of a message, which clients report as an internal error.
 struct DeadlineBody {
     /// `None` after the deadline.
     body: Option<Body>,
@@ -96,12 +98,7 @@ impl http_body::Body for DeadlineBody {
         }
         // Drop the rest of the response.
         this.body = None;
-        let mut trailers = HeaderMap::new();
-        Poll::Ready(Some(
-            status::deadline_exceeded()
-                .add_header(&mut trailers)
-                .map(|()| Frame::trailers(trailers)),
-        ))
+        Poll::Ready(Some(Err(stream_end::cancel(status::deadline_exceeded()))))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -137,6 +137,14 @@ impl ObservedCall {
         self.end(code);
     }
 
+    /// Ends a call whose stream is reset.
+    fn fail(&mut self, status: &Status) {
+        if let Some(mut span) = self.span.take() {
+            span.status(status.code() as i64, status.message());
+        }
+        self.end(status.code());
+    }
+
     /// Only the first end of a call counts.
     fn end(&mut self, code: Code) {
         std::mem::take(&mut self.record).end(code, self.unary_bytes);
@@ -240,6 +248,9 @@ impl Body for CountedResponseBody {
             None => {
                 if let Some(trailers) = frame.and_then(Frame::trailers_ref) {
                     call.end_with_status(trailers);
+                }
+                if let Some(Err(status)) = &polled {
+                    call.fail(status);
                 }
                 call.end(Code::Unknown);
             }

@@ -2,6 +2,7 @@
 
 mod address_families;
 mod addresses;
+mod deadlines;
 pub mod firewalls;
 mod half_close;
 mod http_proxy;

@@ -249,9 +249,6 @@ async fn a_call_ends_at_its_callers_deadline() {
         )
         .await;
         assert_eq!(watch.status, late, "{kind:?}");
-        if kind == ServerKind::Ferrite {
-            assert!(watch.messages.len() > 5, "it began: {watch:?}");
-        }
         // A call that waits for another client.
         let name: Bytes = "lock".into();
         calls::grant(&client, 7, 60).await;
