@@ -22,6 +22,9 @@ use super::disk::Disk;
 use super::record_file;
 use crate::DataDir;
 
+/// The name of the file, and of its copy.
+pub const FILE: &str = "history";
+
 /// The content of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -40,12 +43,20 @@ pub struct Record {
 }
 
 fn path(data_dir: &DataDir) -> PathBuf {
-    data_dir.member_dir().join("history")
+    data_dir.member_dir().join(FILE)
+}
+
+/// Whether Ferrite has run on this data directory. A restore writes no history file.
+///
+/// # Errors
+/// The I/O error.
+pub fn has_run(disk: &Disk, data_dir: &DataDir) -> io::Result<bool> {
+    disk.exists(&path(data_dir))
 }
 
 /// The path of the copy beside a log that has its own directory.
 fn copy_path(data_dir: &DataDir) -> Option<PathBuf> {
-    Some(data_dir.wal_dir.as_ref()?.join("history"))
+    Some(data_dir.wal_dir.as_ref()?.join(FILE))
 }
 
 /// Reads the file at `path`. A missing or damaged file gives `None`.

@@ -182,6 +182,11 @@ impl DatabaseMetadata {
         self.cluster.version
     }
 
+    /// Whether any member in the file has published itself. A restore lists none that has.
+    pub fn has_begun(&self) -> bool {
+        ferrite_lifecycle::history::has_begun(&self.cluster)
+    }
+
     /// The membership that is stored in the file.
     pub fn cluster(self, id: u64) -> Cluster {
         Cluster {

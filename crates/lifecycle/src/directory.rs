@@ -40,6 +40,24 @@ pub fn wait_for_volumes(database: Option<Identity>, log: Identity) -> Option<Wai
     (!fits).then(|| Reason::OtherVolume.wait())
 }
 
+/// The log that a start finds for a restored database which has applied no entry of a leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogOfRestore {
+    /// It has the record of a snapshot. A restore writes one.
+    pub has_snapshot: bool,
+    /// It is in `--wal-dir`, and Ferrite has never run on the data directory.
+    pub is_unrecorded: bool,
+    /// It has entries beyond the database.
+    pub is_ahead: bool,
+}
+
+impl LogOfRestore {
+    /// Whether the log is from before the restore. Its IDs and its first entries cannot tell, because the flags repeat them.
+    pub fn has_other_origin(self) -> bool {
+        !self.has_snapshot || (self.is_unrecorded && self.is_ahead)
+    }
+}
+
 /// Why a data directory that has been in use cannot be recovered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Defect {

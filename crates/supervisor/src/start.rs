@@ -25,7 +25,7 @@ use ferrite_node::recovery::error::io;
 use ferrite_node::recovery::log_fault::LogFault;
 use ferrite_node::recovery::recover::{self, Recovered};
 use ferrite_node::recovery::witness::{self, RecoveredWitness};
-use ferrite_node::recovery::{directories, lost_log};
+use ferrite_node::recovery::{directories, lost_log, restored_log};
 use ferrite_node::{Config, RemoteCluster, StartError, hex};
 use ferrite_proto::MemberId;
 
@@ -167,6 +167,7 @@ impl Start<'_> {
 
     fn attempt_pinned(&self) -> Result<Attempt, StartError> {
         let (disk, config) = (self.disk, self.config);
+        restored_log::move_to_wal_dir(disk, config)?;
         let (marker, force) = force_of(disk, config)?;
         let attempt = if self.has_log()? {
             self.with_log(force)

@@ -54,7 +54,7 @@ pub enum StartError {
     DatabaseMissing(PathBuf),
     /// The database exists, but the log does not.
     #[error(
-        "the write-ahead log ({}) is missing, although the database holds applied index {applied}: restore the log, or remove the data folder and add this member anew",
+        "the write-ahead log ({}) is missing, although the database holds applied index {applied}. Check the mount and --wal-dir; after a restore with --wal-dir, the member needs the same flag. If the log is lost, move the data folder aside and add this member anew",
         path.display()
     )]
     LogMissing {
@@ -63,6 +63,12 @@ pub enum StartError {
         /// Applied index of the database.
         applied: LogIndex,
     },
+    /// The database was restored, and the log was not.
+    #[error(
+        "the database was restored, but the write-ahead log in {} is from before that restore, and would undo it. Start the member with the --wal-dir that the restore had, or restore into an empty --data-dir without --wal-dir",
+        .0.display()
+    )]
+    LogBeforeRestore(PathBuf),
     /// The database has applied entries that the log does not contain.
     #[error(
         "the database has applied index {applied}, but the log ends at {last}: the log was cut or replaced; restore this member from a snapshot, or remove it and add it anew. {AFTER_ETCD}"
@@ -107,7 +113,7 @@ pub enum StartError {
     },
     /// The data directory has been in use, and has no log.
     #[error(
-        "--auto-rejoin: this member has lost its log, and cannot get the data from another member. Restore a backup or a snapshot, or delete the data directory to begin again"
+        "--auto-rejoin: this member has lost its log, and cannot get the data from another member. Check the mount and --wal-dir. If the log is gone, restore a backup or a snapshot, or delete the data directory to begin again"
     )]
     NoLog,
     /// The leader has refused a new ID for good.

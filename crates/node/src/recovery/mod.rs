@@ -14,6 +14,7 @@ pub mod lost_log;
 mod received;
 pub mod recover;
 mod resolve;
+pub mod restored_log;
 pub mod witness;
 
 pub use error::StartError;

@@ -52,7 +52,7 @@ use super::coverage::applied_position;
 use super::error::{StartError, io};
 use super::force_new_cluster::force_new_cluster;
 use super::log_fault::LogFault;
-use super::{received, resolve};
+use super::{received, resolve, restored_log};
 use crate::config::Config;
 use crate::pacing::constants::ZEROING_PAUSE;
 use crate::state::ids::IdGenerator;
@@ -579,7 +579,7 @@ fn sync_names(disk: &Disk, config: &Config) -> Result<(), StartError> {
     Ok(())
 }
 
-fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, StartError> {
+fn restart(disk: &Disk, config: &Config, mut engine: Engine) -> Result<Recovered, StartError> {
     let (wal_dir, snaps) = (config.wal_dir(), disk.snap_dir(&config.snap_dir()));
     snaps.remove_orphans()?;
     sync_names(disk, config)?;
@@ -588,8 +588,8 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         Wal::newest_valid_snapshot_on(&**disk.fs(), &wal_dir)
     })?;
     let record = record.unwrap_or_default();
-    let mut engine = engine;
     let mut facts = read_metadata(config, &engine)?;
+    restored_log::check_origin(disk, config, &engine, &facts, &record)?;
     if record.index > facts.progress.index {
         drop(engine);
         received::install(disk, config, &record, facts.progress.index)?;

@@ -9,6 +9,7 @@ mod rejoin_mixed;
 mod repair;
 mod repair_alone;
 mod repair_sources;
+mod restores;
 mod unreadable_log;
 
 use std::os::unix::fs::FileExt as _;
