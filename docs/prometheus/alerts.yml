@@ -82,6 +82,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the database is damaged, and no member has repaired it"
           description: "The member's log names the keys. See recover/healing.md, \"When no member can help\"."
+      - alert: EtcdDataDiffers
+        expr: ferrite_data_differs{job=~".*etcd.*"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }}: its data differs from that of another member"
+          description: "Clients may read wrong values. The member's /readyz names the other members. See recover/healing.md, \"Members compare their data\"."
       - alert: EtcdDamageFound
         expr: |
           time() - ferrite_repair_last_timestamp_seconds{job=~".*etcd.*"} < 86400

@@ -23,6 +23,8 @@ pub struct Replay {
     pub revision: Revision,
     /// Whether the member has skipped entries after that revision. The fetched database may then have a higher one.
     pub has_skipped: bool,
+    /// Whether the member's data differs from that of a majority. Its revision then proves nothing.
+    pub is_outvoted: bool,
 }
 
 /// Why a fetched database cannot reach the member's state.
@@ -77,7 +79,8 @@ impl Replay {
             applier.apply(entry, |_| false)?;
         }
         let revision = Revision(applier.store().current_revision());
-        if revision < self.revision || (revision > self.revision && !self.has_skipped) {
+        let differs = revision < self.revision || (revision > self.revision && !self.has_skipped);
+        if differs && !self.is_outvoted {
             return Err(ReplayError::Diverged(revision, self.revision));
         }
         if self.entries.is_empty() {

@@ -27,6 +27,7 @@
 
 pub mod answer;
 mod clones;
+pub mod comparison;
 pub mod directory;
 pub mod flags;
 pub mod gate;

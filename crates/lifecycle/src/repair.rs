@@ -13,6 +13,8 @@
 //!    `CORRUPT` alarm may name it. Its database must not be empty, nor older than the entries that this member can apply to it.
 //! 4. The damaged database may hold the only copy of a write. It stays in place until its replacement is verified and durable,
 //!    and is then renamed. Without space for both, the member waits.
+//! 5. A member that is [outvoted](crate::comparison) has wrong data with right checksums. It takes a whole database, and only
+//!    from that majority. It counts as damaged, so it sends its own to no member.
 //!
 //! A failed attempt has changed nothing, so attempts are repeated without a limit, with growing pauses.
 
@@ -41,6 +43,8 @@ pub struct Facts {
     pub is_enabled: bool,
     /// Whether a page is damaged.
     pub is_damaged: bool,
+    /// Whether the data differs from that of a majority.
+    pub is_outvoted: bool,
     /// Whether an entry cannot be applied, or a batch cannot be committed.
     pub is_stalled: bool,
     /// Whether a damaged leaf has known revisions, and this attempt has not tried to write them again.
@@ -71,11 +75,13 @@ pub fn next_step(facts: Facts) -> Step {
     match facts {
         Facts {
             is_damaged: false,
+            is_outvoted: false,
             is_stalled: false,
             ..
         } => Step::Done,
         Facts {
             is_damaged: false,
+            is_outvoted: false,
             failures: ..RETRIES_MAX,
             ..
         } => Step::Retry,
@@ -88,6 +94,7 @@ pub fn next_step(facts: Facts) -> Step {
         } => Step::RewriteLeaves,
         Facts {
             is_being_compacted: true,
+            is_outvoted: false,
             is_stalled: false,
             ..
         } => Step::Wait(wait(
@@ -172,6 +179,9 @@ pub enum Unfit {
     /// Its state differs from that of the other members.
     #[error("is named by the CORRUPT alarm")]
     Alarmed,
+    /// The damaged member is outvoted, and this one is not among that majority.
+    #[error("is not known to have the data of the majority")]
+    OutsideMajority,
     /// It has applied no entry.
     #[error("has no data")]
     Empty,

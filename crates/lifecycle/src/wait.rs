@@ -27,6 +27,8 @@ pub enum State {
     Rejoin,
     /// The database is damaged.
     Repair,
+    /// The data differs from that of another member.
+    Differs,
     /// A segment of the log is damaged.
     Log,
     /// No election can succeed.
@@ -54,6 +56,7 @@ impl State {
             State::History => "history",
             State::Rejoin => "rejoin",
             State::Repair => "repair",
+            State::Differs => "differs",
             State::Log => "log",
             State::Quorum => "quorum",
             State::Witness => "witness",
@@ -68,6 +71,8 @@ impl State {
 pub enum Topic {
     /// The start of the member.
     Start,
+    /// The comparison of its data with that of the other members.
+    Comparison,
     /// The repair of its database.
     Repair,
     /// The replacement of a damaged log segment.

@@ -275,6 +275,10 @@ cells! {
         "Size of the transfer that this member is receiving; 0 if its sender has not announced it.";
     database_damaged: Gauge, Gauge, "ferrite_database_damaged",
         "1 if this member has found damage in its database and has not repaired it. 0 if not.";
+    data_differs: Gauge, Gauge, "ferrite_data_differs",
+        "1 if the data of this member differs from that of another voter, and no majority has the data of this member. 0 if not.";
+    data_agreed_at: Gauge, Gauge, "ferrite_data_last_agreed_timestamp_seconds",
+        "When a majority of the voters last had the same data as this member; 0 if none has since the start.";
     repaired_at: Gauge, Gauge, "ferrite_repair_last_timestamp_seconds",
         "When this process last repaired its database, or replaced its ID or a log segment because of damage; 0 if never.";
     scrub_completed_at: Gauge, Gauge, "ferrite_scrub_last_completed_timestamp_seconds",

@@ -138,6 +138,8 @@ pub struct Seed {
 /// Settings of a member's background tasks. The default is etcd's.
 #[derive(Debug, Clone)]
 pub struct MaintenanceConfig {
+    /// Compare the data with that of the other members of Ferrite, and give way to a majority. The next three are etcd's checks.
+    pub compares_data: bool,
     /// Before a restarted member serves clients, compare its data with the other members'.
     pub initial_corrupt_check: bool,
     /// Interval between two comparisons of the current data; zero for none.
@@ -179,6 +181,7 @@ pub struct MaintenanceConfig {
 impl Default for MaintenanceConfig {
     fn default() -> Self {
         MaintenanceConfig {
+            compares_data: false,
             initial_corrupt_check: false,
             corrupt_check_time: Duration::ZERO,
             compact_hash_check_time: None,

@@ -8,10 +8,12 @@
 //! | [`running`] | the disk, the network and the clock of that loop in a real process |
 //! | [`orders`], [`callers`] | the requests of operators and of other members |
 //! | [`repair`], [`scrub`], [`log_scrub`] | damaged files |
+//! | [`comparison`] | data that differs from that of the other members |
 //! | [`witness`] | a voter without data |
 
 pub mod callers;
 mod changes;
+pub mod comparison;
 mod credentials;
 pub mod driver;
 mod history;

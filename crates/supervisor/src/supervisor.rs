@@ -59,6 +59,8 @@ pub(crate) struct Signals {
     pub(crate) stay: Notify,
     /// Held by a leader from the checks for a member that leaves until its removal.
     pub(crate) departure: Arc<tokio::sync::Mutex<()>>,
+    /// Shared by the comparison of this member and its answers to the others.
+    pub(crate) hasher: crate::comparison::Hasher,
 }
 
 impl Supervisor {

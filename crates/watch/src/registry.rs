@@ -672,7 +672,8 @@ impl Registry {
     /// from history. A watcher that waits for a later revision keeps waiting.
     pub fn snapshot_installed(&mut self, revision: i64) {
         let before = self.published;
-        self.published = self.published.max(revision);
+        // The revision goes back if a repair has replaced data that differed from that of the majority. Those streams have ended.
+        self.published = revision;
         let numbers: Vec<u32> = self.watchers.keys().collect();
         for number in numbers {
             let Some(watcher) = self.watchers.get_mut(number) else {

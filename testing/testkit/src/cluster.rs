@@ -607,6 +607,9 @@ impl Cluster {
                 .into_inner();
             hashes.push((member.index, member.kind(), response.hash));
         }
+        // A repair would hide the difference.
+        let repaired = (self.members.iter()).find(|it| it.log_contains(crate::DATA_DIFFERS));
+        assert_eq!(repaired.map(Member::index), None, "a member has differed");
         let first = hashes.first().expect("a member serves").2;
         assert!(
             hashes.iter().all(|(_, _, hash)| *hash == first),

@@ -70,6 +70,9 @@ use std::time::{Duration, Instant};
 /// The time limit of every wait. It only ends a test that hangs, so it is long enough for a busy machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A member logs this when its data differs from that of another member.
+pub const DATA_DIFFERS: &str = "the data of this member differs";
+
 /// Repeats the probe every few milliseconds until it returns a value.
 ///
 /// # Panics

@@ -1,5 +1,6 @@
 //! The tests of `ferrite-lifecycle` through its public interface. They are one program, because each program takes time to link.
 
+mod comparison;
 mod history;
 mod removal;
 mod repair;

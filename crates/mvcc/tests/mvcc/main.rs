@@ -7,4 +7,5 @@ mod golden_hashkv;
 mod held_versions;
 mod kv_rows;
 mod model;
+mod span_hash;
 mod speed;

@@ -1,4 +1,5 @@
-//! Checks that the members hold the same data: three comparisons of hashes, and the CORRUPT alarm.
+//! etcd's checks that the members hold the same data: three comparisons of hashes, and the CORRUPT alarm. They run only if their flags
+//! are set, and then replace the comparison of `ferrite_lifecycle::comparison`.
 //!
 //! The decision is separate from the requests: it is a pure function of the hashes.
 

@@ -199,6 +199,9 @@ pub(super) fn open(
     msg: &Message,
     takes_index: bool,
 ) -> Result<SnapshotSource, String> {
+    if links.repair.lock().is_outvoted() {
+        return Err("the data of this member differs from that of the majority".into());
+    }
     let (engine, metrics) = (links.engine.lock().clone(), &links.metrics);
     let cluster = links.published.cluster();
     let (message, view) = prepare(&engine, cluster.id, msg)?;

@@ -1,6 +1,7 @@
 //! The access of a repair to the stages.
 
 use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
 
 use ferrite_peer::SnapshotSource;
 use ferrite_proto::raftpb::Message;
@@ -8,12 +9,24 @@ use parking_lot::Mutex;
 
 use super::{Node, peer_handler};
 use crate::stage::apply::{Input as ApplyInput, Order};
+use crate::stage::pacer::Work;
 use crate::state::repair::RepairStatus;
 
 impl Node {
     /// What the apply stage publishes for the repair.
     pub fn repair_status(&self) -> &Arc<Mutex<RepairStatus>> {
         &self.0.links.repair
+    }
+
+    /// Completes when a database is installed after this call.
+    pub fn next_installation(&self) -> impl Future<Output = ()> + Send {
+        self.published().installed.notified()
+    }
+
+    /// Returns the pause after a step of a hash that began at `started`.
+    pub fn hash_pause(&self, started: Instant) -> Duration {
+        let pacer = &self.0.links.pacer;
+        pacer.charge(Work::Hash, started, Instant::now())
     }
 
     /// Passes an order of the repair to the apply stage.

@@ -862,7 +862,7 @@ impl ApplyStage {
             ..found.cluster(before.id.0)
         };
         let (state, members) = (&self.publisher.state, Arc::new(cluster.clone()));
-        if self.has_skipped_entries() {
+        if self.has_skipped_entries() || self.repair_status().lock().is_outvoted() {
             // A leader has missed grants and revocations. New deadlines in the same term would revive leases whose expiry it has
             // decided, so it sets them in a new term.
             self.publisher.leases.end_term(progress.term);

@@ -13,7 +13,7 @@ use crate::pacing::background::BackgroundBudget;
 pub enum Work {
     /// Deletes old revisions.
     Compaction,
-    /// Computes the hash of a compaction.
+    /// Computes the hash of a compaction or of a comparison.
     Hash,
     /// Copies the database into a new file.
     Defragmentation,

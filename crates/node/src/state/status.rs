@@ -99,7 +99,8 @@ pub struct Status {
     committed: AtomicU64,
     stored: AtomicU64,
     is_behind: AtomicBool,
-    behind_watch: watch::Sender<()>,
+    is_outvoted: AtomicBool,
+    refusal_watch: watch::Sender<()>,
     last_index: AtomicU64,
     last_term: AtomicU64,
     elected: Mutex<Option<Instant>>,
@@ -135,7 +136,8 @@ impl Status {
             committed: AtomicU64::new(0),
             stored: AtomicU64::new(0),
             is_behind: AtomicBool::new(false),
-            behind_watch: watch::Sender::new(()),
+            is_outvoted: AtomicBool::new(false),
+            refusal_watch: watch::Sender::new(()),
             last_index: AtomicU64::new(0),
             last_term: AtomicU64::new(0),
             elected: Mutex::new(None),
@@ -191,7 +193,7 @@ impl Status {
         let is_behind = seen.disk == DiskState::Behind;
         if self.is_behind() != is_behind {
             self.is_behind.store(is_behind, Ordering::Release);
-            self.behind_watch.send_replace(());
+            self.refusal_watch.send_replace(());
         }
         if self.leader() != seen.leader {
             if seen.is_leader {
@@ -252,9 +254,21 @@ impl Status {
         self.is_behind.load(Ordering::Acquire)
     }
 
-    /// Subscribes to changes of [`Status::is_behind`].
-    pub fn watch_behind(&self) -> watch::Receiver<()> {
-        self.behind_watch.subscribe()
+    /// Whether the member sends its clients away, because its data differs from that of a majority.
+    pub fn is_outvoted(&self) -> bool {
+        self.is_outvoted.load(Ordering::Acquire)
+    }
+
+    /// Sets [`Status::is_outvoted`].
+    pub fn set_outvoted(&self, is_outvoted: bool) {
+        if self.is_outvoted.swap(is_outvoted, Ordering::AcqRel) != is_outvoted {
+            self.refusal_watch.send_replace(());
+        }
+    }
+
+    /// Subscribes to changes of [`Status::is_behind`] and [`Status::is_outvoted`].
+    pub fn watch_refusal(&self) -> watch::Receiver<()> {
+        self.refusal_watch.subscribe()
     }
 
     /// The last index of the log.

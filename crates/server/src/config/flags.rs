@@ -920,7 +920,7 @@ pub const FLAGS: &[Flag] = &[
         Kind::Duration,
         "0s",
         FEATURES,
-        "Time between comparisons of the members' data; 0 disables them.",
+        "Time between etcd's comparisons of the members' data; 0 disables them. Any value turns Ferrite's own comparison off.",
     ),
     flag(
         "compact-hash-check-time",

@@ -710,6 +710,10 @@ fn maintenance_config(
             "" => None,
             held => Some(versions::parse_held_version(held)?),
         },
+        compares_data: !values.is_set("corrupt-check-time")
+            && ![Feature::InitialCorruptCheck, Feature::CompactHashCheck]
+                .into_iter()
+                .any(|gate| features.is_given(gate) || features.enabled(gate)),
         initial_corrupt_check: features.enabled(Feature::InitialCorruptCheck),
         corrupt_check_time: values.duration("corrupt-check-time"),
         compact_hash_check_time: features

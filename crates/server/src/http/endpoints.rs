@@ -29,6 +29,7 @@ use prost::Message as _;
 
 use super::held_up;
 use crate::grpc::status;
+use crate::net::refusal::OUTVOTED;
 use crate::telemetry::metrics::ReadTimer;
 
 /// Maximum bytes read from a request body that is not needed; the same as Go's.
@@ -349,6 +350,7 @@ async fn unhealthy(node: &Node, excluded: &[String], serializable: bool) -> Opti
         });
     }
     let read = match serializable {
+        _ if node.status().is_outvoted() => Err(OUTVOTED.to_owned()),
         true => read_one(node, true).await,
         false => match held_up::writes_wait(node).await {
             // Check this before the leader, because a blocked stage may also be the reason why there is no leader.
@@ -421,6 +423,7 @@ impl Check {
 
     async fn run(self, node: &Node) -> Result<(), String> {
         match self {
+            Check::DataCorruption if node.status().is_outvoted() => Err(OUTVOTED.to_owned()),
             Check::DataCorruption => {
                 if node.published().alarms(AlarmType::Corrupt).is_empty() {
                     Ok(())

@@ -36,7 +36,7 @@ impl RequestHandler for Handler {
     }
 
     fn refuses_grpc(&self) -> bool {
-        self.http.node.status().is_behind()
+        crate::net::refusal::reason(&self.http.node).is_some()
     }
 
     fn background(&self) -> impl Future<Output = ()> + Send + 'static {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ferrite_node::Node;
 use ferrite_node::state::status::DiskState;
 
-use crate::net::refusal::BEHIND_DISK;
+use crate::net::refusal;
 
 /// The queue of each stage, and the stage's name in messages. Requests wait for the commit stage only if the buffer for
 /// changes is full.
@@ -57,7 +57,7 @@ async fn reason(node: &Node, stages: &[(&str, &'static str)]) -> Option<String> 
 /// Returns why writes are delayed; `None` if no stage is blocked.
 pub async fn writes_wait(node: &Node) -> Option<String> {
     let reason = reason(node, &STAGES[..3]).await;
-    reason.or_else(|| node.status().is_behind().then(|| BEHIND_DISK.into()))
+    reason.or_else(|| refusal::reason(node).map(String::from))
 }
 
 /// Waits until a stage is found that delays linearizable reads, and returns the reason.

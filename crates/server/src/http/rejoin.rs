@@ -7,6 +7,7 @@ use ferrite_node::{Config, Node, hex};
 use ferrite_peer::{Body, full_body};
 use ferrite_supervisor::Supervisor;
 use ferrite_supervisor::callers::{self, CONFIRM_PATH, confirm, confirmation};
+use ferrite_supervisor::comparison::{self, COMPARISON_PATH};
 use ferrite_supervisor::observation::observe;
 use ferrite_supervisor::orders::{self, ORDER_PATH, OrderError, Relayed};
 use ferrite_supervisor::questions::{CLUSTER_HEADER, REJOIN_PATH, STATEMENT_PATH};
@@ -23,7 +24,14 @@ pub(super) type Refusal = (StatusCode, String);
 
 /// Whether [`serve`] handles this path.
 pub fn serves(path: &str) -> bool {
-    [STATEMENT_PATH, CONFIRM_PATH, REJOIN_PATH, ORDER_PATH].contains(&path)
+    [
+        STATEMENT_PATH,
+        CONFIRM_PATH,
+        COMPARISON_PATH,
+        REJOIN_PATH,
+        ORDER_PATH,
+    ]
+    .contains(&path)
 }
 
 /// Answers one request.
@@ -42,6 +50,7 @@ pub async fn serve(
         (Method::GET, CONFIRM_PATH) => {
             Err((confirmation(supervisor, &parts.headers), String::new()))
         }
+        (Method::POST, COMPARISON_PATH) => hash(supervisor, node, body).await,
         (Method::POST, ORDER_PATH) => take_order(supervisor, node, &parts.headers, body).await,
         (Method::POST, REJOIN_PATH) if is_own_cluster => {
             replace_member(supervisor, node, body).await
@@ -56,6 +65,13 @@ pub async fn serve(
         )),
     };
     respond(node, served)
+}
+
+/// Answers a member that compares its data.
+async fn hash(supervisor: &Supervisor, node: &Node, body: Incoming) -> Result<Body, Refusal> {
+    let answer = comparison::answer(supervisor, node, read_json(body).await?).await;
+    let answer = answer.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
+    Ok(full_body(serde_json::to_vec(&answer).unwrap_or_default()))
 }
 
 /// Builds the response, with the ID of the cluster.

@@ -1,4 +1,5 @@
-//! Sends the clients of a member away while it is [behind its cluster](ferrite_node::state::status::DiskState::Behind).
+//! Sends the clients of a member away while it is [behind its cluster](ferrite_node::state::status::DiskState::Behind), or while its data
+//! differs from that of a majority.
 //!
 //! No error of a call makes a gRPC client change its endpoint. Only a connection that ends, and cannot be opened again, does.
 
@@ -11,18 +12,25 @@ use super::connection_limit::ConnectionLimit;
 use super::keepalive::Activity;
 use super::listeners::Traffic;
 
-/// Why calls and health checks fail.
-pub const BEHIND_DISK: &str = "this member is behind its cluster, because its disk has stalled";
+const BEHIND_DISK: &str = "this member is behind its cluster, because its disk has stalled";
+/// Why even local reads fail.
+pub const OUTVOTED: &str = "the data of this member differs from that of the majority";
 /// Time in which a client of HTTP/2 must send a request without having heard from the server.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which a change of the membership keeps its connection open. It is the default time limit of a request.
 const MEMBERSHIP_CALL_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// Ends all connections whenever the member falls behind. Ends with the runtime.
-pub async fn close_when_behind(node: Node, connections: ConnectionLimit) {
-    let mut changes = node.status().watch_behind();
+/// Why calls and health checks fail; `None` if the member serves.
+pub fn reason(node: &Node) -> Option<&'static str> {
+    let status = node.status();
+    (status.is_outvoted().then_some(OUTVOTED)).or_else(|| status.is_behind().then_some(BEHIND_DISK))
+}
+
+/// Ends all connections whenever the member begins to refuse calls. Ends with the runtime.
+pub async fn close_when_refusing(node: Node, connections: ConnectionLimit) {
+    let mut changes = node.status().watch_refusal();
     while changes.changed().await.is_ok() {
-        if node.status().is_behind() {
+        if reason(&node).is_some() {
             connections.close_all();
         }
     }

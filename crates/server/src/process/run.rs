@@ -10,7 +10,7 @@ use ferrite_node::recovery::recover;
 use ferrite_node::{Node, StartError, hex};
 use ferrite_supervisor::running::Process;
 use ferrite_supervisor::start_thread::Started;
-use ferrite_supervisor::{Supervisor, orders, repair};
+use ferrite_supervisor::{Supervisor, comparison, orders, repair};
 use ferrite_tls::{CertUsage, TlsInfo};
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -472,7 +472,7 @@ impl Frontend {
         };
         let memory = ClientMemory::new(config.node.budget(), Arc::clone(node.memory_usage()));
         tokio::spawn(Arc::clone(&memory).supervise());
-        tokio::spawn(crate::net::refusal::close_when_behind(
+        tokio::spawn(crate::net::refusal::close_when_refusing(
             node.clone(),
             connection_limit.clone(),
         ));
@@ -541,21 +541,26 @@ fn serve_metrics(
 }
 
 /// Publishes this member's attributes, then starts to serve clients. No client is served before the attributes are
-/// committed and applied.
+/// committed and applied, and the member has compared its data with that of the others.
 async fn publish_and_serve(
     ports: Vec<BoundListener>,
     frontend: &Frontend,
 ) -> Result<ClientServer, RunError> {
     let probes = Probes::before_publish(&frontend.http);
+    let (supervisor, node) = (&frontend.http.supervisor, &frontend.http.node);
     let published = tokio::select! {
-        published = tasks::publish(&frontend.http.node) => published,
+        published = async {
+            tasks::publish(node).await?;
+            Process::of_member(supervisor, node).adopt_history();
+            comparison::start(supervisor, node).await;
+            Ok::<_, ferrite_node::Error>(())
+        } => published,
         never = probes.answer(ports.iter()) => match never {},
     };
     if published.is_err() {
         // The member is stopping; the caller's other branch returns the reason.
         std::future::pending::<()>().await;
     }
-    Process::of_member(&frontend.http.supervisor, &frontend.http.node).adopt_history();
     let served: Vec<_> = ports
         .iter()
         .map(|port| {

@@ -25,9 +25,10 @@ pub enum Refusal {
 }
 
 impl Running {
-    /// Whether a page is damaged, or a stage waits for a repair.
+    /// Whether a page is damaged, a stage waits for a repair, or the data differs from that of a majority.
     pub fn is_damaged(&self) -> bool {
-        self.engine.db().damaged_pages() > 0 || self.status.lock().stall().is_some()
+        let status = self.status.lock().clone();
+        self.engine.db().damaged_pages() > 0 || status.stall().is_some() || status.is_outvoted()
     }
 
     fn own_offer(&self) -> Offer {

@@ -84,6 +84,8 @@ pub(super) struct Fetch<'a> {
     pub(super) request: SnapshotRequest,
     /// The wait that is shown during the transfer.
     pub(super) topic: Topic,
+    /// The members that have outvoted this one. If there are any, no other member is a source.
+    pub(super) majority: Vec<MemberId>,
 }
 
 impl Fetch<'_> {
@@ -98,10 +100,12 @@ impl Fetch<'_> {
         let offers = self
             .donors
             .offers(&others.keys().cloned().collect::<Vec<_>>());
-        let answers = others
-            .into_iter()
-            .zip(offers)
-            .map(|((url, id), offer)| (url, self.read_offer(offer, is_alarmed(alarms, id))));
+        let answers = others.into_iter().zip(offers).map(|((url, id), offer)| {
+            match self.majority.is_empty() || self.majority.contains(&id) {
+                true => (url, self.read_offer(offer, is_alarmed(alarms, id))),
+                false => (url, Err(Unfit::OutsideMajority)),
+            }
+        });
         let available = self
             .disk
             .available_bytes(&self.config.snap_dir())

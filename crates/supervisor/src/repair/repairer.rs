@@ -64,12 +64,17 @@ pub struct Repairer {
     other_pages: Vec<u64>,
     /// Why a stage was stalled at the last attempt.
     stall: Option<String>,
+    /// Whether the data differed from that of a majority at the last attempt.
+    is_outvoted: bool,
 }
 
 impl Repairer {
     /// Whether [`Repairer::step`] has nothing to do as long as the member is not damaged.
     pub fn is_idle(&self) -> bool {
-        matches!(self.phase, Phase::Idle) && self.pages.is_empty() && self.stall.is_none()
+        matches!(self.phase, Phase::Idle)
+            && self.pages.is_empty()
+            && self.stall.is_none()
+            && !self.is_outvoted
     }
 
     /// Does what is due. Call it about ten times a second. It blocks while another member sends data.
@@ -78,8 +83,10 @@ impl Repairer {
         match (self.phase, outcome) {
             (Phase::Idle, _) => {
                 // New damage ends a pause: requests may wait for the sound pairs of its leaf.
+                let status = member.status.lock().clone();
                 let is_new = member.engine.db().damaged_pages() != self.pages.len()
-                    || member.status.lock().stall() != self.stall.as_ref();
+                    || status.stall() != self.stall.as_ref()
+                    || status.is_outvoted() != self.is_outvoted;
                 if is_new || (!self.is_idle() && self.schedule.is_due(now)) {
                     self.attempt(member, around, true);
                 }
@@ -117,6 +124,7 @@ impl Repairer {
         let mut survey = Survey::of(member, &pages, self.schedule.outlasts_read_errors());
         self.other_pages = survey.other_pages.iter().copied().collect();
         self.stall = member.status.lock().stall().cloned();
+        self.is_outvoted = member.status.lock().is_outvoted();
         (around.order)(Order::Retry);
         if pages != self.pages {
             report_damage(member, around, &damage, &survey);
@@ -125,6 +133,7 @@ impl Repairer {
         let mut facts = Facts {
             is_enabled: around.config.maintenance.auto_repair,
             is_damaged: !damage.is_empty(),
+            is_outvoted: self.is_outvoted,
             is_stalled: self.stall.is_some(),
             has_untried_leaves: may_rewrite && survey.has_leaves(),
             is_being_compacted: survey.is_being_compacted(&member.store),
@@ -171,6 +180,7 @@ impl Repairer {
                 donors: around.donors,
                 request,
                 topic: Topic::Repair,
+                majority: member.status.lock().outvoted_by.clone(),
             };
             fetch.run(&member.cluster, &member.alarms)
         });

@@ -75,6 +75,7 @@ pub fn at_start(
         donors,
         request,
         topic: Topic::Start,
+        majority: Vec::new(),
     };
     let message = match fetch.run(&cluster, &[]) {
         Ok(message) => message,

@@ -63,7 +63,8 @@ pub async fn run(supervisor: Supervisor, node: Node) {
     let mut thread = None::<JoinHandle<()>>;
     loop {
         tokio::time::sleep(POLL).await;
-        let is_stalled = node.repair_status().lock().stall().is_some();
+        let is_stalled =
+            node.repair_status().lock().stall().is_some() || node.status().is_outvoted();
         let leads_others =
             node.status().is_leader() && node.published().cluster().voters().count() > 1;
         let keeps_member_out = leads_others && node.engine().db().damaged_pages() > 0 && {

@@ -236,6 +236,10 @@ impl Run {
         let (mut anomalies, events) = self.compare_stores(&hashes);
         let (records, machines) = (self.cluster.recorder.records(), &self.cluster.machines);
         anomalies.extend(checker::check_calls(&records.calls, &events));
+        for machine in machines.iter().filter(|it| it.has_differed()) {
+            anomalies
+                .push(Class::Diverged.with(format!("{machine} has logged that its data differs")));
+        }
         // A deposed leader of etcd can revoke a lease that its successor has renewed: KB-18 in docs/contribute/known-bugs.md.
         if !machines.iter().any(|it| it.member.is_etcd()) {
             anomalies.extend(checker::check_leases(

@@ -284,6 +284,11 @@ impl Machine {
             .ok()
     }
 
+    /// Whether a process has found that its data differs from that of another member. A repair may have hidden that since.
+    pub fn has_differed(&self) -> bool {
+        launch::read_log(&self.folder.join("log")).contains(ferrite_testkit::DATA_DIFFERS)
+    }
+
     /// The last lines of the log.
     pub fn log_tail(&self) -> String {
         let log = launch::read_log(&self.folder.join("log"));

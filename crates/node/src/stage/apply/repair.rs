@@ -203,6 +203,7 @@ impl ApplyStage {
             cluster: Arc::clone(&self.cluster),
             revision: Revision(self.applier.store().current_revision()),
             has_skipped: self.has_skipped_entries(),
+            is_outvoted: self.repair.status.lock().is_outvoted(),
         }));
         self.waiting = BlockedOn::Install {
             progress,

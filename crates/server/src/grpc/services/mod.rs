@@ -45,7 +45,7 @@ pub use self::call_budget::{CallBudget, WholeValues};
 use crate::grpc::credentials::Authenticator;
 use crate::grpc::limits::FileLimiter;
 use crate::grpc::{headers, status};
-use crate::net::refusal::BEHIND_DISK;
+use crate::net::refusal;
 
 /// This member as every service uses it: the checks of a call, permissions, proposals and response headers.
 #[derive(Clone)]
@@ -176,8 +176,8 @@ impl LocalMember {
         served_by_learner: bool,
         stream: bool,
     ) -> Result<(), Status> {
-        if self.node.status().is_behind() {
-            return Err(Status::unavailable(format!("etcdserver: {BEHIND_DISK}")));
+        if let Some(reason) = refusal::reason(&self.node) {
+            return Err(Status::unavailable(format!("etcdserver: {reason}")));
         }
         if !served_by_learner && self.is_learner() {
             return Err(status::not_for_learner());

@@ -500,7 +500,7 @@ async fn a_downgrade_is_validated_enabled_and_cancelled() {
 
 /// Changes a value in the database file, like a disk that failed while etcd used the file.
 /// Such a file has no stamp, so only a comparison with other members can find the change.
-fn alter(member: &Member, from: &str, to: &str) {
+pub(super) fn alter(member: &Member, from: &str, to: &str) {
     assert_eq!(from.len(), to.len());
     let path = member.data_dir().join("member/snap/db");
     let mut bytes = std::fs::read(&path).expect("a database");

@@ -4,6 +4,7 @@ mod automatic_defrag;
 mod calls;
 mod compaction;
 mod database_size;
+mod differing_data;
 mod hashes;
 mod lack_of_space;
 pub mod slow_disks;

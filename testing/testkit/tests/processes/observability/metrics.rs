@@ -311,6 +311,8 @@ const NEW: &[&str] = &[
     "ferrite_transfer_received_bytes",
     "ferrite_transfer_receive_size_bytes",
     "ferrite_database_damaged",
+    "ferrite_data_differs",
+    "ferrite_data_last_agreed_timestamp_seconds",
     "ferrite_repair_last_timestamp_seconds",
     "ferrite_scrub_last_completed_timestamp_seconds",
     "ferrite_scrub_last_damaged_files",
