@@ -13,7 +13,7 @@ const UNSAFE: &[&str] = &[
     "crates/node/src/handle/mod.rs",
     "crates/server/src/program.rs",
     "crates/server/src/process/allocator.rs",
-    "crates/server/src/telemetry/log/local_time.rs",
+    "crates/os/src/local_time.rs",
     "testing/testkit/src/ports.rs",
     "testing/testkit/tests/faults/net.rs",
     "testing/testkit/tests/operators/node.rs",

@@ -5,7 +5,6 @@
 
 pub mod journal;
 pub mod line_file;
-pub mod local_time;
 pub mod output;
 pub mod rotate;
 mod sample;
@@ -18,12 +17,12 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ferrite_cli::go_text;
+use ferrite_os::local_offset_seconds;
 use tracing::field::{Field, Visit};
 use tracing::span;
 use tracing::{Event, Metadata, Subscriber};
 
 use crate::config::log::{Format, Severity, unrecognized_level};
-use crate::telemetry::log::local_time::local_offset_seconds;
 use output::{Line, Output, Queue};
 use sample::Sampler;
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use ferrite_cli::go_text;
+use ferrite_os::local_offset_seconds;
 use ferrite_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     TxnRequest, TxnResponse,
@@ -14,7 +15,6 @@ use prost::Message;
 
 use crate::config::log::Severity;
 use crate::telemetry::log;
-use crate::telemetry::log::local_time::local_offset_seconds;
 
 /// The client's address, passed as an extension of every request that came over a connection.
 #[derive(Debug, Clone)]

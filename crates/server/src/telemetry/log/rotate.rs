@@ -11,10 +11,11 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, Instant, SystemTime};
 
+use ferrite_os::local_offset_seconds;
+
 use super::line_file::{LineFile, Unwritten};
 use super::shifted;
 use crate::config::log::Rotation;
-use crate::telemetry::log::local_time::local_offset_seconds;
 
 /// Permissions of a new file if there is no old one to copy them from.
 const MODE: u32 = 0o600;
