@@ -300,6 +300,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the latest state cannot be restored from the backup"
           description: "It has no full snapshot, or files are damaged or missing. `/health` of that address says why. See run/backup.md."
+      - alert: EtcdBackupNotAccepted
+        expr: ferrite_backup_unaccepted == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }}: the cluster does not continue its backup, and may have lost its data"
+          description: "Restore the earlier series, or accept the new one. See run/backup.md, \"A cluster that lost its data\"."
       - alert: EtcdBackupSnapshotFailing
         expr: ferrite_backup_full_failing_seconds > 600
         labels:

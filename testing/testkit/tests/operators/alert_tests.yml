@@ -78,6 +78,19 @@ tests:
       - expr: *firing
         eval_time: 10m
         exp_samples: []
+  - name: a series waits until it is accepted
+    interval: 1m
+    input_series:
+      - series: ferrite_backup_unaccepted{job="backup", instance="a", pod="a"}
+        values: 0x4 1x4 0x4
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="EtcdBackupNotAccepted", instance="a"}', value: 1 }
+      - expr: *firing
+        eval_time: 12m
+        exp_samples: []
   - name: the cleanup fails
     interval: 1m
     input_series:
