@@ -156,8 +156,7 @@ spec:
                   etcdutl kubernetes prune
                   etcdctl snapshot save "$now.part"
                   etcdutl snapshot status "$now.part"
-                  mv "$now.part" "$now.db"
-                  find . -maxdepth 1 -name "*.db" -mtime +14 -delete
+                  etcdutl backup rotate "$now.part"
               env:
                 - name: ETCDCTL_API
                   value: "3"

@@ -219,7 +219,7 @@ metadata:
     app.kubernetes.io/name: ferrite
     app.kubernetes.io/version: 0.4.0
   annotations:
-    ferrite/values: "ae150dfeb2d732ba"
+    ferrite/values: "cda73019172bc48b"
 spec:
   serviceName: etcd-peers
   replicas: 3
@@ -541,7 +541,7 @@ spec:
             - --name=etcd
             - --pki=/etc/etcd/pki
             - --members=3
-            - --values-digest=ae150dfeb2d732ba
+            - --values-digest=cda73019172bc48b
           env:
             - name: ETCDCTL_API
               value: "3"

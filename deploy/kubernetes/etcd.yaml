@@ -206,7 +206,7 @@ metadata:
     app.kubernetes.io/name: ferrite
     app.kubernetes.io/version: 0.4.0
   annotations:
-    ferrite/values: "6aaab0d24cdb4ee1"
+    ferrite/values: "982e151203164387"
 spec:
   serviceName: etcd-peers
   replicas: 3
@@ -482,7 +482,7 @@ spec:
             - control
             - --name=etcd
             - --members=3
-            - --values-digest=6aaab0d24cdb4ee1
+            - --values-digest=982e151203164387
           env:
             - name: ETCDCTL_API
               value: "3"

@@ -2,7 +2,7 @@
 //!
 //! The result depends on the revision, and not on the snapshot from which it is built or on what was saved later. It is
 //! compacted at the revision, has no free pages and no alarms, and has exactly the leases that its keys are attached to.
-//! Only users and roles come from the snapshot.
+//! Only users and roles come from a snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -14,10 +14,10 @@ use ferrite_proto::mvccpb::{Event, KeyValue, event::EventType};
 use prost::Message;
 
 use crate::changes::Record;
-use crate::database;
 use crate::error::Error;
 use crate::history::{self, Chosen, History};
 use crate::temporary::WorkDir;
+use crate::{database, users};
 
 /// Size at which buffered changes are committed, in bytes.
 const COMMIT_BYTES: usize = 32 << 20;
@@ -47,6 +47,8 @@ pub struct Restored {
     pub leases: Leases,
     /// Whether authentication is enabled.
     pub is_auth_enabled: bool,
+    /// The revision of its users and roles.
+    pub auth_revision: u64,
 }
 
 /// Creates a database in an empty file. It is on disk when this function returns.
@@ -81,9 +83,11 @@ pub async fn database(
     }
     tx.commit()?;
     target.db.make_durable()?;
+    let auth = database::auth(&source)?;
     Ok(Restored {
         leases,
-        is_auth_enabled: database::auth(&source)?.is_enabled,
+        is_auth_enabled: auth.is_enabled,
+        auth_revision: auth.revision,
     })
 }
 
@@ -131,6 +135,9 @@ pub async fn replay(
     };
     let mut replayed = history.replay(chosen, start, apply).await?;
     replayed.writer.commit()?;
+    if let Some(later) = history.users(chosen).await? {
+        users::replace(replayed.db(), &later)?;
+    }
     Ok(replayed)
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::error::Error;
 use crate::moment::Moment;
-use crate::names::{self, ChangesName, FileName, FullName, Mark};
+use crate::names::{self, ChangesName, FileName, FullName, Mark, SeriesMark};
 use crate::state::{SeriesInfo, State, UnsavedAuth};
 use crate::storage::{Storage, Stored};
 
@@ -36,11 +36,13 @@ pub struct Series {
     pub is_mixed: bool,
     /// Full snapshots in ascending order.
     pub fulls: Vec<File<FullName>>,
+    /// Snapshots of only the users, in ascending order.
+    pub users: Vec<File<FullName>>,
     /// Changes, in ascending order of the first revision. They may overlap.
     pub changes: Vec<File<ChangesName>>,
     /// Paths of files whose length is not the one in their name. They are ignored.
     pub cut: Vec<String>,
-    /// Paths of the marks of files.
+    /// Paths of the marks of files, and of the series itself.
     pub marks: BTreeSet<String>,
 }
 
@@ -75,6 +77,16 @@ pub struct Plan<'a> {
     pub changes: Vec<&'a File<ChangesName>>,
     /// The revision to restore.
     pub revision: i64,
+    /// The users, if they are later than those of the full snapshot.
+    pub users: Option<&'a File<FullName>>,
+}
+
+impl Plan<'_> {
+    /// The snapshot that has the users to restore.
+    #[must_use]
+    pub fn source_of_users(&self) -> &FullName {
+        &self.users.unwrap_or(self.full).name
+    }
 }
 
 /// The result of a search for a time.
@@ -174,6 +186,10 @@ impl Catalog {
                 name: folder.to_owned(),
                 ..Series::default()
             });
+            if SeriesMark::is_one(name) {
+                found.marks.insert(file.name);
+                continue;
+            }
             let stored = names::without_mark(name);
             let is_mark = stored != name;
             let Some(name) = FileName::parse(stored) else {
@@ -197,14 +213,15 @@ impl Catalog {
             }
             let path = file.name;
             match name {
+                FileName::Full(name) if name.is_users_only => found.users.push(File { path, name }),
                 FileName::Full(name) => found.fulls.push(File { path, name }),
                 FileName::Changes(name) => found.changes.push(File { path, name }),
             }
         }
         let mut series: Vec<Series> = series.into_values().collect();
         for one in &mut series {
-            one.fulls
-                .sort_by_key(|full| (full.name.revision, full.name.time));
+            one.fulls.sort_by_key(|full| full.name.order());
+            one.users.sort_by_key(|users| users.name.order());
             one.changes
                 .sort_by_key(|File { name, .. }| (name.from, name.to, Reverse(name.end)));
         }
@@ -215,7 +232,7 @@ impl Catalog {
     #[must_use]
     pub fn contains(&self, path: &str) -> bool {
         self.series.iter().any(|series| {
-            series.fulls.iter().any(|full| full.path == path)
+            series.snapshots().any(|full| full.path == path)
                 || series.changes.iter().any(|changes| changes.path == path)
         })
     }
@@ -225,7 +242,7 @@ impl Catalog {
     pub fn marked_damaged(&self) -> BTreeSet<String> {
         let mut found = BTreeSet::new();
         for series in &self.series {
-            let fulls = series.fulls.iter().map(|full| &full.path);
+            let fulls = series.snapshots().map(|full| &full.path);
             let all = fulls.chain(series.changes.iter().map(|changes| &changes.path));
             let marked = all.filter(|path| series.is_marked(path, Mark::Damaged));
             found.extend(marked.cloned());
@@ -247,7 +264,17 @@ impl Catalog {
     pub(crate) fn unsaved_auth(&self, series: &Series) -> Option<UnsavedAuth> {
         let state = self.state.as_ref()?;
         let unsaved = state.unsaved_auth.filter(|_| state.series == series.name)?;
-        let last = series.fulls.last()?;
+        // Users are restored only with the changes up to their revision.
+        let users = series
+            .users
+            .iter()
+            .rfind(|it| it.name.revision <= state.revision);
+        let last = series
+            .fulls
+            .last()
+            .into_iter()
+            .chain(users)
+            .max_by_key(|it| it.name.order())?;
         (last.name.time.0 < unsaved.noticed_ms).then_some(unsaved)
     }
 
@@ -255,6 +282,7 @@ impl Catalog {
     pub fn without(&mut self, damaged: &BTreeSet<String>) {
         for series in &mut self.series {
             series.fulls.retain(|full| !damaged.contains(&full.path));
+            series.users.retain(|users| !damaged.contains(&users.path));
             series
                 .changes
                 .retain(|changes| !damaged.contains(&changes.path));
@@ -308,6 +336,15 @@ impl Catalog {
             let last = self.spans(series).pop()?;
             Some((series, last.to))
         })
+    }
+
+    /// The highest revision that the backup has seen in any series.
+    pub(crate) fn highest_revision(&self) -> i64 {
+        let saved = self.state.as_ref().map_or(0, |state| state.revision);
+        self.series
+            .iter()
+            .map(Series::highest_revision)
+            .fold(saved, i64::max)
     }
 
     /// Finds the series that has a revision.
@@ -444,6 +481,29 @@ impl Series {
         names::series_number(&self.name).unwrap_or_default()
     }
 
+    /// The full snapshots, and then those of the users.
+    pub(crate) fn snapshots(&self) -> impl Iterator<Item = &File<FullName>> {
+        self.fulls.iter().chain(&self.users)
+    }
+
+    /// The last snapshot of the users, if it is later than the last full one.
+    pub(crate) fn latest_users(&self) -> Option<&FullName> {
+        let (full, users) = (&self.fulls.last()?.name, &self.users.last()?.name);
+        (users.order() > full.order()).then_some(users)
+    }
+
+    /// Whether this series has a mark.
+    pub(crate) fn has(&self, mark: SeriesMark) -> bool {
+        self.marks.contains(&mark.of(&self.name))
+    }
+
+    /// The highest revision in any of its files, even if it cannot be restored; 0 without files.
+    pub(crate) fn highest_revision(&self) -> i64 {
+        let fulls = self.fulls.iter().map(|full| full.name.revision);
+        let changes = self.changes.iter().map(|file| file.name.to);
+        fulls.chain(changes).max().unwrap_or(0)
+    }
+
     /// Whether a file of this series has a mark.
     pub(crate) fn is_marked(&self, path: &str, mark: Mark) -> bool {
         !self.marks.is_empty() && self.marks.contains(&mark.of(path))
@@ -475,7 +535,7 @@ impl Series {
         chain
     }
 
-    /// Finds the files for a revision, with the latest snapshot that `is_allowed` accepts.
+    /// Finds the files for a revision, with the latest snapshots that `is_allowed` accepts.
     pub fn plan(&self, revision: i64, is_allowed: impl Fn(&FullName) -> bool) -> Option<Plan<'_>> {
         let fulls = self.fulls.iter().rev();
         fulls
@@ -490,7 +550,13 @@ impl Series {
                 } else {
                     changes.truncate(needed);
                 }
+                let users = self.users.iter().rfind(|File { name, .. }| {
+                    name.revision <= revision
+                        && name.order() > full.name.order()
+                        && is_allowed(name)
+                });
                 Some(Plan {
+                    users,
                     full,
                     changes,
                     revision,
@@ -506,6 +572,7 @@ mod tests {
 
     fn full(revision: i64, time: i64) -> Stored {
         let name = FullName {
+            is_users_only: false,
             revision,
             time: Moment(time),
             run: "r".to_owned(),

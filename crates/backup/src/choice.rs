@@ -3,11 +3,24 @@
 //! Keys and leases follow from the series and the revision. Users, roles and the auth switch change without a new
 //! revision, and come from a snapshot. A revision is refused if that snapshot can depend on when the restore runs.
 
+use crate::assemble::Restored;
 use crate::catalog::Series;
 use crate::error::Error;
 use crate::history::{Chosen, History, Target};
 use crate::moment::Moment;
 use crate::names::{FileName, FullName, Mark};
+use crate::state::UnsavedAuth;
+
+/// Returns the number of revisions that a restore of `revision` skips. `highest` is the highest revision in any series.
+///
+/// The result is a multiple of `step`, so that restores on several machines agree while the backup grows. It leads at least
+/// half a step above `highest`, because clients may have seen revisions that were not saved.
+#[must_use]
+pub fn revision_bump(revision: i64, highest: i64, step: u64) -> u64 {
+    let behind = u64::try_from(highest.saturating_sub(revision)).unwrap_or(0);
+    let least = behind.saturating_add(step.div_ceil(2));
+    least.checked_next_multiple_of(step).unwrap_or(0)
+}
 
 /// Checks that the latest state that can be restored is the latest one that was saved.
 ///
@@ -58,6 +71,66 @@ pub fn refuse_incomplete(history: &History, chosen: &Chosen) -> Result<(), Error
     }
 }
 
+/// Checks that the backup has the users and roles of the chosen state.
+///
+/// # Errors
+/// A run has noticed a change of users, roles or the auth switch that no snapshot contains.
+pub fn refuse_outdated_auth(history: &History, chosen: &Chosen) -> Result<(), Error> {
+    let is_outdated = match (unsaved_auth(history, chosen), chosen.target) {
+        // The last revision before the change was restorable with the old users, and stays so.
+        (Some(unsaved), Target::Revision(revision)) => revision > unsaved.after,
+        (unsaved, _) => unsaved.is_some(),
+    };
+    if !is_outdated {
+        return Ok(());
+    }
+    let plan = history.plan(chosen)?;
+    let full = plan.source_of_users();
+    Err(Error::NotCovered(format!(
+        "users, roles or the auth switch were changed, and no snapshot has this change: wait for `backup run` to save one. \
+         To restore the users and passwords of {} instead, add --snapshot {}",
+        full.time,
+        full.id()
+    )))
+}
+
+/// Checks that a restore of the last saved state has the users and roles that were saved last.
+///
+/// # Errors
+/// It has earlier ones, so a file is damaged or missing.
+pub fn refuse_lost_auth(
+    history: &History,
+    chosen: &Chosen,
+    restored: &Restored,
+) -> Result<(), Error> {
+    let (Some(state), Some(used)) = (&history.catalog().state, history.used()) else {
+        return Ok(());
+    };
+    let is_last = chosen.target == Target::Latest
+        && state.series == chosen.series
+        && state.revision <= chosen.revision;
+    let is_earlier = (restored.auth_revision, restored.is_auth_enabled)
+        < (state.auth_revision, state.auth_enabled);
+    if !is_last || !is_earlier {
+        return Ok(());
+    }
+    Err(Error::NotCovered(format!(
+        "the file with the latest users and roles is damaged or missing. To restore the users and passwords of {} instead, add --snapshot {}",
+        used.time,
+        used.id()
+    )))
+}
+
+/// The change of users, roles or the auth switch that the chosen state may have had, and that no snapshot contains.
+fn unsaved_auth(history: &History, chosen: &Chosen) -> Option<UnsavedAuth> {
+    let series = history.series_named(&chosen.series)?;
+    let unsaved = history.catalog().unsaved_auth(series);
+    unsaved.filter(|unsaved| match chosen.target {
+        Target::At(at) => at >= Moment(unsaved.noticed_ms) || chosen.revision > unsaved.after,
+        Target::Latest | Target::Revision(_) => chosen.revision >= unsaved.after,
+    })
+}
+
 /// Checks that the chosen revision means one state, now and later.
 ///
 /// # Errors
@@ -69,16 +142,7 @@ pub fn refuse_ambiguous(history: &History, chosen: &Chosen) -> Result<(), Error>
         return Ok(());
     };
     let option = |full: &FullName| format!("--snapshot {} (as of {})", full.id(), full.time);
-    if let Some(unsaved) = history.catalog().unsaved_auth(series)
-        && revision > unsaved.after
-    {
-        return Err(Error::NotCovered(format!(
-            "revision {revision} is ambiguous, because users, roles or the auth switch were changed and no snapshot has this yet: \
-             wait for `backup run` to save one, or add {}",
-            option(&history.plan(chosen)?.full.name)
-        )));
-    }
-    let options: Vec<String> = versions(series, revision).map(option).collect();
+    let options: Vec<String> = versions(series, revision).into_iter().map(option).collect();
     match options.len() {
         0 | 1 => Ok(()),
         _ => Err(Error::NotCovered(format!(
@@ -89,16 +153,14 @@ pub fn refuse_ambiguous(history: &History, chosen: &Chosen) -> Result<(), Error>
 }
 
 /// Returns the last snapshot of each state that a revision has had.
-fn versions(series: &Series, revision: i64) -> impl Iterator<Item = &FullName> {
-    let count = series
-        .fulls
-        .partition_point(|full| full.name.revision <= revision);
-    let fulls = &series.fulls[..count];
+fn versions(series: &Series, revision: i64) -> Vec<&FullName> {
+    let mut fulls = Vec::from_iter(series.snapshots().filter(|it| it.name.revision <= revision));
+    fulls.sort_by_key(|it| it.name.order());
     let revised = fulls.windows(2).filter(move |pair| {
         pair[1].name.revision == revision && series.is_marked(&pair[1].path, Mark::Revises)
     });
-    let last = revised.map(|pair| &pair[0]).chain(fulls.last());
-    last.map(|full| &full.name)
+    let last = revised.map(|pair| pair[0]).chain(fulls.last().copied());
+    last.map(|full| &full.name).collect()
 }
 
 /// Returns a warning if the cluster had other users, roles or another auth switch than a restored database.
@@ -107,12 +169,7 @@ pub fn auth_warning(history: &History, chosen: &Chosen, is_enabled: bool) -> Opt
     let series = history.series_named(&chosen.series)?;
     let catalog = history.catalog();
     let is_last = catalog.spans(series).pop()?.to.revision == chosen.revision;
-    let unsaved = catalog
-        .unsaved_auth(series)
-        .filter(|unsaved| match chosen.target {
-            Target::At(at) => at >= Moment(unsaved.noticed_ms) || chosen.revision > unsaved.after,
-            Target::Latest | Target::Revision(_) => chosen.revision >= unsaved.after,
-        });
+    let unsaved = unsaved_auth(history, chosen);
     let state = catalog
         .state
         .as_ref()
@@ -126,4 +183,27 @@ pub fn auth_warning(history: &History, chosen: &Chosen, is_enabled: bool) -> Opt
         ));
     }
     unsaved.map(|_| format!("users or roles were changed after the snapshot of {time}; the restored cluster lacks these changes"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_goes_above_every_series_by_whole_steps() {
+        for (revision, highest, bump) in [
+            (42, 42, 1000),
+            (2, 42, 1000),
+            (2, 900, 2000),
+            (2, 1042, 2000),
+            (1042, 1050, 1000),
+            (2, 2050, 3000),
+        ] {
+            assert_eq!(
+                revision_bump(revision, highest, 1000),
+                bump,
+                "{revision} of {highest}"
+            );
+        }
+    }
 }

@@ -1,12 +1,14 @@
 //! Tells a reader that a series may be of another cluster than the one that the reader means.
 
+use crate::acceptance::Unaccepted;
 use crate::catalog::Catalog;
 use crate::error::Error;
 
 /// Returns a warning about a series that the user has not named.
 ///
 /// # Errors
-/// The series is unconfirmed or follows another one, and a run has seen a second cluster. Or it may have data of two clusters.
+/// The series is unconfirmed or follows another one, and a run has seen a second cluster. Or it may have data of two clusters,
+/// or is not accepted.
 pub fn about(catalog: &Catalog, name: &str) -> Result<Option<String>, Error> {
     let Some(at) = catalog.series.iter().position(|it| it.name == name) else {
         return Ok(None);
@@ -22,6 +24,9 @@ pub fn about(catalog: &Catalog, name: &str) -> Result<Option<String>, Error> {
             "series {number} may have data of two clusters, because a proxy has passed the calls of the run to both: \
              choose a series and a time from before that in `etcdutl backup list`, and add --series"
         )));
+    }
+    if let Some(unaccepted) = Unaccepted::of(catalog).filter(|it| it.first <= number) {
+        return Err(Error::NotCovered(unaccepted.to_string()));
     }
     let doubt = match earlier.iter().rfind(|it| !it.fulls.is_empty()) {
         _ if series.is_unconfirmed => format!(

@@ -54,6 +54,8 @@ pub struct History {
     work: WorkDir,
     keys: Identities,
     catalog: Catalog,
+    /// The highest revision in any series, whichever is read.
+    highest_revision: i64,
     damaged: BTreeSet<String>,
     /// The number of the only series that is read.
     series: Option<u64>,
@@ -85,6 +87,7 @@ impl History {
             storage,
             work: WorkDir::new(work_dir),
             keys,
+            highest_revision: catalog.highest_revision(),
             catalog,
             damaged: BTreeSet::new(),
             series: None,
@@ -129,7 +132,13 @@ impl History {
         Ok(())
     }
 
-    /// The snapshot from which the last state was read.
+    /// The highest revision in any series, also in those that are not selected.
+    #[must_use]
+    pub fn highest_revision(&self) -> i64 {
+        self.highest_revision
+    }
+
+    /// The snapshot that has the users of the last state that was read.
     #[must_use]
     pub fn used(&self) -> Option<&FullName> {
         self.used.as_ref()
@@ -160,7 +169,8 @@ impl History {
     /// Finds the revision of the requested state.
     ///
     /// # Errors
-    /// The backup does not contain it, contains it more than once, or has it from one of two clusters.
+    /// The backup does not contain it, contains it more than once, has it from one of two clusters, or does not know
+    /// which revision the cluster had at the time.
     pub async fn choose(&mut self, target: Target) -> Result<Chosen, Error> {
         let (series, revision) = match target {
             Target::Latest => self.latest()?,
@@ -237,10 +247,12 @@ impl History {
                 && known < at
                 && search.last >= first
             {
-                self.warnings.push(format!(
-                    "no run received the changes between {known} and {arrived} in time: revision {} is the state of {known}, and the cluster may have had later ones at {at}",
-                    search.last
-                ));
+                let (before, after) = (search.last, search.last_unsure.max(search.last + 1));
+                return Err(Error::NotCovered(format!(
+                    "the revision at {at} is unknown, because no run received the changes between {known} and {arrived} in time. \
+                     Instead of the time, pass rev:{before} for the state before all of these changes, or a later revision: \
+                     `etcdutl backup diff` shows what was changed from rev:{before} to rev:{after}"
+                )));
             }
             return Ok((series, search.last.max(first)));
         }
@@ -252,7 +264,13 @@ impl History {
         let lacks = || self.catalog.lacks(revision);
         let series = self.series_named(&chosen.series).ok_or_else(lacks)?;
         if let Some(id) = &self.snapshot {
-            return series.plan(revision, |full| full.id() == *id).ok_or_else(|| {
+            let named = series.snapshots().find(|it| it.name.id() == *id);
+            let users = named.map(|it| &it.name).filter(|it| it.is_users_only);
+            let is_base = |full: &FullName| {
+                !full.is_users_only && users.is_some_and(|users| full.order() < users.order())
+            };
+            let plan = series.plan(revision, |name| name.id() == *id || is_base(name));
+            return plan.filter(|it| it.source_of_users().id() == *id).ok_or_else(|| {
                 Error::NotCovered(format!(
                     "series {} has no snapshot {id} from which revision {revision} can be restored",
                     series.number()
@@ -368,6 +386,26 @@ impl History {
         }
     }
 
+    /// Reads the users of a chosen state, unless they are those of its full snapshot.
+    ///
+    /// # Errors
+    /// The file cannot be read, or it is damaged and was selected.
+    pub(crate) async fn users(&mut self, chosen: &Chosen) -> Result<Option<File>, Error> {
+        loop {
+            let Some(catalog::File { path, name }) = self.plan(chosen)?.users.cloned() else {
+                return Ok(None);
+            };
+            match self.database(&path, name.sum, name.encrypted).await {
+                Ok(file) => {
+                    self.used = Some(name);
+                    return Ok(Some(file));
+                }
+                Err(error) if self.snapshot.is_some() => return Err(error),
+                Err(error) => self.recover(error).await?,
+            }
+        }
+    }
+
     /// Opens a stored file and compares it with the checksum in its name.
     async fn checked(&self, path: &str, sum: Checksum) -> Result<File, Error> {
         let mut file = self.storage.open_file(path, &self.work).await?;
@@ -424,6 +462,8 @@ struct TimeSearch {
     at: Moment,
     /// The revision of this change.
     last: i64,
+    /// The last revision that may have been made before the time or after it.
+    last_unsure: i64,
     /// The earliest time at which the next change was made, and when it arrived.
     next: Option<(Moment, Moment)>,
     /// The same for the changes that follow the last record with a time.
@@ -438,6 +478,7 @@ impl TimeSearch {
         Self {
             at,
             last: before,
+            last_unsure: before,
             next: None,
             current: (Moment(i64::MIN), Moment(i64::MIN)),
             previous: since,
@@ -451,6 +492,9 @@ impl TimeSearch {
             }
             Record::Event(event) => {
                 self.previous = None;
+                if self.current.0 < self.at {
+                    self.last_unsure = changes::revision(event);
+                }
                 match self.current.1 <= self.at {
                     true => (self.last, self.next) = (changes::revision(event), None),
                     false => self.next = self.next.or(Some(self.current)),

@@ -7,6 +7,7 @@
 //!
 //! This crate prints nothing. It never changes a file that it has written, except that of the state.
 
+pub mod acceptance;
 pub mod assemble;
 pub mod catalog;
 mod changes;
@@ -15,6 +16,7 @@ pub mod database;
 mod doubt;
 mod error;
 pub mod history;
+pub mod lineage;
 mod moment;
 mod names;
 pub mod run;
@@ -24,6 +26,7 @@ mod state;
 pub mod storage;
 pub mod temporary;
 pub mod undo;
+mod users;
 pub mod verify;
 pub mod view;
 

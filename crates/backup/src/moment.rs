@@ -23,12 +23,13 @@ impl Moment {
         Self(since.map_or(0, milliseconds))
     }
 
-    /// Parses a time that a user typed or a command printed: `2026-12-21T09:37:00Z`, `2026-12-21 09:37` (in UTC),
-    /// `10:37+01:00` (today), `10m`, `10 minutes ago`, `@1797845820`, or the form in file names.
+    /// Parses a time that a user typed or a command printed: `2026-12-21T09:37:00Z`, `10:37+01:00` (today), `10m`,
+    /// `10 minutes ago`, `@1797845820`, or the form in file names. `local_offset` returns how many seconds the machine's
+    /// zone is ahead of UTC at a time.
     ///
     /// # Errors
-    /// The text has none of these forms.
-    pub fn parse(text: &str, now: Self) -> Result<Self, Error> {
+    /// The text has none of these forms, or it has no zone and the machine is not in UTC.
+    pub fn parse(text: &str, now: Self, local_offset: impl Fn(Self) -> i64) -> Result<Self, Error> {
         let text = text.trim();
         let upper = text.to_ascii_uppercase();
         let span = upper
@@ -37,13 +38,24 @@ impl Moment {
         let ago = parse_span(span.trim_start_matches('-')).ok();
         let found = (ago.map(|ago| now.before(ago)))
             .or_else(|| Self::from_compact(&upper))
-            .or_else(|| Self::from_unix(text.strip_prefix('@')?))
-            .or_else(|| Self::from_calendar(&upper, now));
-        found.ok_or_else(|| {
+            .or_else(|| Self::from_unix(text.strip_prefix('@')?));
+        if let Some(found) = found {
+            return Ok(found);
+        }
+        let (at, has_zone) = Self::from_calendar(&upper, now).ok_or_else(|| {
             Error::Time(format!(
-                "{text:?} is not a time: write 2026-12-21T09:37:00Z, \"2026-12-21 09:37\" (in UTC), 10:37+01:00 (today), \"10 minutes ago\" or now; a zone is UTC or an offset such as +01:00"
+                "{text:?} is not a time: write 2026-12-21T09:37:00Z, \"2026-12-21 09:37 UTC\", 10:37+01:00 (today), \"10 minutes ago\" or now; a zone is UTC or an offset such as +01:00"
             ))
-        })
+        })?;
+        let minutes = local_offset(at) / 60;
+        if has_zone || minutes == 0 {
+            return Ok(at);
+        }
+        let sign = if minutes < 0 { '-' } else { '+' };
+        let (hours, minutes) = (minutes.abs() / 60, minutes.abs() % 60);
+        Err(Error::Time(format!(
+            "{text:?} has no zone, and this machine is not in UTC: write \"{text} {sign}{hours:02}:{minutes:02}\" for local time, or \"{text} UTC\""
+        )))
     }
 
     /// Parses seconds since 1970, as in the metrics.
@@ -52,8 +64,9 @@ impl Moment {
         Some(Self(milliseconds(since.checked_add(HALF_MILLISECOND)?)))
     }
 
-    /// Parses a date, a time of day, or both, and an optional zone. The text is in upper case.
-    fn from_calendar(text: &str, now: Self) -> Option<Self> {
+    /// Parses a date, a time of day, or both, and an optional zone. The text is in upper case. Also returns whether it has
+    /// a zone.
+    fn from_calendar(text: &str, now: Self) -> Option<(Self, bool)> {
         let (date, rest) = match text.split_at_checked("2026-12-21".len()) {
             Some((date, rest)) if date.as_bytes()[4] == b'-' && !date.contains(':') => {
                 (Some(date), rest.trim_start_matches(['T', ' ']))
@@ -72,7 +85,7 @@ impl Moment {
         let today = now.utc().checked_to_offset(offset)?.date().to_string();
         let full = format!("{}T{clock}Z", date.unwrap_or(&today));
         let parsed = OffsetDateTime::parse(&full, &Rfc3339).ok()?;
-        Some(Self::of(parsed.replace_offset(offset)))
+        Some((Self::of(parsed.replace_offset(offset)), !zone.is_empty()))
     }
 
     /// The form for people, such as `2026-12-21 09:37:00 UTC`. It has milliseconds unless they are zero.
@@ -228,7 +241,7 @@ mod tests {
     #[test]
     fn common_time_formats_are_parsed() {
         let now = Moment(1_797_845_820_000);
-        let parse = |text: &str| Moment::parse(text, now).map(|at| at.to_string());
+        let parse = |text: &str| Moment::parse(text, now, |_| 0).map(|at| at.to_string());
         for text in [
             "2026-12-21T09:37:00Z",
             "2026-12-21T09:37Z",
@@ -270,7 +283,7 @@ mod tests {
             "10 Minutes AGO",
             "10m0s ago",
         ] {
-            let found = Moment::parse(text, now).ok();
+            let found = Moment::parse(text, now, |_| 0).ok();
             assert_eq!(found, Some(Moment(now.0 - 600_000)), "{text}");
         }
         for text in [

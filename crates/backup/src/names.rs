@@ -22,9 +22,11 @@ pub struct Checksum {
     pub crc: u32,
 }
 
-/// A full snapshot.
+/// A full snapshot, or the users of one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FullName {
+    /// Whether the file has only the users, the roles and the auth switch.
+    pub is_users_only: bool,
     /// The latest revision in the snapshot.
     pub revision: i64,
     /// Time at which the snapshot began.
@@ -59,7 +61,7 @@ pub struct ChangesName {
 /// The name of a file in a series.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FileName {
-    /// A full snapshot.
+    /// A full snapshot, or the users of one.
     Full(FullName),
     /// Changes.
     Changes(ChangesName),
@@ -90,6 +92,36 @@ impl Mark {
     }
 }
 
+/// A fact about a series. It is an empty file in the series' directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SeriesMark {
+    /// The first snapshot does not descend from the series before.
+    Diverged,
+    /// An operator has said that the series has the right data.
+    Accepted,
+}
+
+impl SeriesMark {
+    const ALL: [Self; 2] = [Self::Diverged, Self::Accepted];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Diverged => "diverged",
+            Self::Accepted => "accepted",
+        }
+    }
+
+    /// Whether a name without its directory is that of such a mark.
+    pub fn is_one(name: &str) -> bool {
+        Self::ALL.iter().any(|mark| mark.name() == name)
+    }
+
+    /// The path of this mark for a series.
+    pub fn of(self, series: &str) -> String {
+        format!("{series}/{}", self.name())
+    }
+}
+
 /// Returns the name of the stored file that a mark is about. Other names are returned unchanged.
 pub fn without_mark(name: &str) -> &str {
     let mut marks = Mark::ALL.into_iter();
@@ -98,6 +130,11 @@ pub fn without_mark(name: &str) -> &str {
 }
 
 impl FullName {
+    /// Its place among the snapshots of a series.
+    pub fn order(&self) -> (i64, Moment) {
+        (self.revision, self.time)
+    }
+
     /// The text by which `--snapshot` selects this snapshot: its checksum.
     pub fn id(&self) -> String {
         format!("{:08x}", self.sum.crc)
@@ -112,7 +149,8 @@ impl fmt::Display for FullName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "full-{:019}-{}-{}-{}-{:08x}.db.gz{}",
+            "{}-{:019}-{}-{}-{}-{:08x}.db.gz{}",
+            if self.is_users_only { "users" } else { "full" },
             self.revision,
             self.time.compact(),
             self.run,
@@ -160,13 +198,16 @@ impl FileName {
             })
         };
         match parts[..] {
-            ["full", revision, time, run, bytes, crc] if is_full => Some(Self::Full(FullName {
-                revision: positive(revision)?,
-                time: Moment::from_compact(time)?,
-                run: run.to_owned(),
-                sum: sum(bytes, crc)?,
-                encrypted,
-            })),
+            [kind @ ("full" | "users"), revision, time, run, bytes, crc] if is_full => {
+                Some(Self::Full(FullName {
+                    is_users_only: kind == "users",
+                    revision: positive(revision)?,
+                    time: Moment::from_compact(time)?,
+                    run: run.to_owned(),
+                    sum: sum(bytes, crc)?,
+                    encrypted,
+                }))
+            }
             ["changes", from, to, start, end, run, bytes, crc] if !is_full => {
                 let (from, to) = (positive(from)?, positive(to)?);
                 (from <= to).then_some(())?;
@@ -226,6 +267,7 @@ mod tests {
             crc: 0x00ab_cdef,
         };
         let full = FullName {
+            is_users_only: false,
             revision: 1001,
             time: Moment(1_797_845_820_123),
             run: "0a1b2c3d".to_owned(),

@@ -13,12 +13,13 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
+use crate::lineage::Lineage;
 use crate::moment::Moment;
 use crate::names;
 use crate::storage::{Content, Storage};
 
 /// The version of the layout.
-pub const VERSION: u32 = 1;
+pub const VERSION: u32 = 2;
 /// Number of writes to one numbered file. Some releases of MinIO refuse more than 10,000 versions of an object.
 const WRITES_PER_FILE: u64 = 1000;
 
@@ -41,11 +42,14 @@ pub struct State {
     pub revision: i64,
     /// Checksums of the changes of this revision, as the watch delivered them. `None` if they are unknown.
     pub revision_sums: Option<Sums>,
+    /// The latest state of the last series that has a snapshot. The first snapshot of a new series is compared with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Lineage>,
     /// The last known time at which this revision was the latest one, in milliseconds since 1970.
     pub time_ms: i64,
-    /// The auth revision of the last full snapshot.
+    /// The auth revision of the last snapshot, full or of the users.
     pub auth_revision: u64,
-    /// Whether authentication is enabled in the last full snapshot.
+    /// Whether authentication is enabled in that snapshot.
     #[serde(default)]
     pub auth_enabled: bool,
     /// A change of users, roles or the auth switch that is in no snapshot.
@@ -60,6 +64,9 @@ pub struct State {
     /// Time of the last full snapshot, if it is encrypted to these keys.
     #[serde(default)]
     pub full_ms: Option<i64>,
+    /// Time of the last snapshot of the users, if it is later than the last full one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub users_ms: Option<i64>,
     /// ID of the cluster.
     pub cluster_id: u64,
     /// The highest term of the cluster so far.

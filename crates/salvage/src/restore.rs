@@ -32,7 +32,7 @@ use crate::error::Error;
 use crate::file;
 use crate::log::{self, Field};
 use crate::verify::{self, bad_revision};
-pub use revision::{DEFAULT_BUMP, raised};
+pub use revision::{DEFAULT_BUMP, bump_to_clock, raised};
 use source_log::SourceLog;
 
 /// Length of the hash at the end of a snapshot file.

@@ -240,6 +240,18 @@ static COMMANDS: &[Command<Run>] = &[
 
 static BACKUP: &[Command<Run>] = &[
     command(
+        "accept",
+        |call| backup::run(BackupCommand::Accept, call),
+        "Accepts a series that does not descend from the one before it",
+    )
+    .usage("<location> --series {number}")
+    .flags(&backup::flags::ACCEPT)
+    .required(&["series"])
+    .examples(&[(
+        "The cluster of series 2 has the right data",
+        "etcdutl backup accept /var/lib/etcd-backup-run --series 2",
+    )]),
+    command(
         "diff",
         |call| backup::run(BackupCommand::Diff, call),
         "Prints what changed between two moments",
@@ -281,7 +293,17 @@ static BACKUP: &[Command<Run>] = &[
     .flags(&backup::flags::RESTORE)
     .examples(&[(
         "A cluster of one member, as of a time in UTC",
-        "etcdutl backup restore s3://bucket/etcd --at \"2026-12-21 09:37\" --data-dir /var/lib/etcd",
+        "etcdutl backup restore s3://bucket/etcd --at \"2026-12-21 09:37 UTC\" --data-dir /var/lib/etcd",
+    )]),
+    command(
+        "rotate",
+        backup::rotate::run,
+        "Adds a file of `snapshot save` to a directory of snapshots, and deletes those older than two weeks",
+    )
+    .usage("<time.part>")
+    .examples(&[(
+        "The file becomes 20261221T093700Z.db if it descends from the snapshot before it",
+        "etcdutl backup rotate /var/lib/etcd-backup/20261221T093700Z.part",
     )]),
     command(
         "run",

@@ -163,6 +163,8 @@ backup:
 snapshots:
   enabled: false
   schedule: "15 */6 * * *"
+  # Accepts a snapshot that does not descend from the earlier ones. The log of the failed job has the value, such as 20260131T181500Z.
+  accept: ""
   storage:
     size: 20Gi
     className: ""

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::schedule::PAUSE_INTERVALS;
 use super::{Context, hanging, retention};
+use crate::acceptance::Unaccepted;
 use crate::catalog::Catalog;
 use crate::error::Error;
 use crate::names::{Checksum, FullName, Mark};
@@ -38,6 +39,8 @@ const FAILURES_MAX: u32 = 3;
 pub struct Expected {
     /// Its last full snapshot.
     pub full: FullName,
+    /// Its last snapshot that has users, full or not.
+    pub users: FullName,
     /// Its last saved revision.
     pub revision: i64,
     /// The first numbered state file to keep.
@@ -180,6 +183,7 @@ impl Checker {
     /// Does the work that follows a listing. Returns whether the latest state can be restored, if that is known.
     async fn examine(&mut self, catalog: &Catalog, expected: &Expected) -> Option<bool> {
         self.update(catalog, expected);
+        self.context.status.unaccepted(Unaccepted::of(catalog));
         for path in self.paths(Entry::is_due) {
             self.read(&path).await;
         }
@@ -225,9 +229,14 @@ impl Checker {
         let mut old = std::mem::take(&mut self.files);
         for series in &catalog.series {
             let is_current = series.name == self.series;
-            let fulls = series.fulls.iter().map(|full| {
+            let fulls = series.snapshots().map(|full| {
                 let name = &full.name;
-                (&full.path, name.sum, &name.run, *name == expected.full)
+                (
+                    &full.path,
+                    name.sum,
+                    &name.run,
+                    *name == expected.full || *name == expected.users,
+                )
             });
             let changes = series.changes.iter().map(|file| {
                 let name = &file.name;
@@ -367,7 +376,8 @@ impl Checker {
             .chain(first)
             .last()
             .map_or(first, |file| file.name.to);
-        series.fulls.iter().any(|full| full.name == expected.full) && reached >= expected.revision
+        let has = |name| series.snapshots().any(|full| &full.name == name);
+        has(&expected.full) && has(&expected.users) && reached >= expected.revision
     }
 
     /// Deletes the files that a whole file has replaced, and those that are older than the history to keep.

@@ -17,16 +17,26 @@ use super::watched::LastChanges;
 use super::{Context, hanging, mixed, origin};
 use crate::database::{self, Auth};
 use crate::error::Error;
+use crate::lineage::{Divergence, Lineage};
 use crate::moment::Moment;
-use crate::names::{FullName, Mark};
+use crate::names::{FullName, Mark, SeriesMark};
 use crate::seal;
 use crate::storage::Content;
-use crate::temporary;
+use crate::{temporary, users};
 
 /// Length of the SHA-256 hash after the database.
 const HASH_BYTES: usize = 32;
 /// Time limit for the next piece of a snapshot. A member whose disk hangs still answers keepalive pings.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
+
+/// What is stored of a snapshot.
+#[derive(Debug)]
+pub enum Extent {
+    /// Everything. The first snapshot of a series is compared with this state of the series before.
+    Full(Option<Lineage>),
+    /// The users, the roles and the auth switch.
+    Users,
+}
 
 /// A snapshot that is ready to be stored.
 #[derive(Debug)]
@@ -39,6 +49,10 @@ pub struct Prepared {
     pub received: Instant,
     /// Its latest revisions.
     pub changes: LastChanges,
+    /// The state in it, if it is a full snapshot.
+    pub lineage: Option<Lineage>,
+    /// Why it does not descend from the series before, if it is the first snapshot of its series.
+    pub divergence: Option<Divergence>,
     sealed: Arc<File>,
 }
 
@@ -46,7 +60,12 @@ pub struct Prepared {
 ///
 /// # Errors
 /// The snapshot is damaged, older than `last` or of another cluster, the cluster does not respond or refuses, or the disk is full.
-pub async fn prepare(context: Context, last: Position, now: Moment) -> Result<Prepared, Error> {
+pub async fn prepare(
+    context: Context,
+    last: Position,
+    extent: Extent,
+    now: Moment,
+) -> Result<Prepared, Error> {
     // A snapshot names no cluster, so it must have a new lease of the cluster, and its connection is asked before and after it.
     let (member, _) = context.source.choose().await?;
     let proof = mixed::grant_lease(member, origin::PROOF_TTL).await?;
@@ -66,7 +85,18 @@ pub async fn prepare(context: Context, last: Position, now: Moment) -> Result<Pr
         snapshot.metadata().map_or(0, |it| it.len()),
     );
     let prepared = tokio::task::spawn_blocking(move || {
+        let (lineage, divergence) = match &extent {
+            Extent::Full(previous) => {
+                let (lineage, divergence) = examine_keys(&snapshot, previous.as_ref())?;
+                (Some(lineage), divergence)
+            }
+            Extent::Users => (None, None),
+        };
         let (revision, changes, auth) = inspect(&snapshot, last, proof)?;
+        let is_users_only = matches!(extent, Extent::Users);
+        if is_users_only {
+            snapshot = users::extract(&snapshot, &context.work)?;
+        }
         let recipients = &context.settings.recipients;
         let mut sealed = context.work.file()?;
         let written = snapshot
@@ -74,6 +104,7 @@ pub async fn prepare(context: Context, last: Position, now: Moment) -> Result<Pr
             .and_then(|()| seal::seal(&mut snapshot, &mut sealed, recipients));
         Ok(Prepared {
             name: FullName {
+                is_users_only,
                 revision,
                 time: now,
                 run: context.run.clone(),
@@ -82,6 +113,8 @@ pub async fn prepare(context: Context, last: Position, now: Moment) -> Result<Pr
             },
             auth,
             changes,
+            lineage,
+            divergence,
             received: Instant::now(),
             sealed: Arc::new(sealed),
         })
@@ -104,10 +137,18 @@ pub async fn store(
 ) -> Result<Arc<Prepared>, Error> {
     let path = format!("{series}/{}", prepared.name);
     let stored = async {
-        if revises {
-            // The snapshot must never exist without its mark.
-            let empty = Content::Bytes(Bytes::new());
-            context.storage.put(&Mark::Revises.of(&path), empty).await?;
+        let marks = [
+            revises.then(|| Mark::Revises.of(&path)),
+            prepared
+                .divergence
+                .map(|_| SeriesMark::Diverged.of(&series)),
+        ];
+        // The snapshot must never exist without its marks.
+        for mark in marks.into_iter().flatten() {
+            context
+                .storage
+                .put(&mark, Content::Bytes(Bytes::new()))
+                .await?;
         }
         let content = Content::File(Arc::clone(&prepared.sealed));
         context.storage.put(&path, content).await
@@ -148,16 +189,13 @@ async fn receive(context: &Context, member: &Client) -> Result<File, Error> {
     Ok(file)
 }
 
-/// Verifies a database, and returns its latest revision, its latest changes, and the state of its users and roles.
+/// Checks that a database is of the cluster, and returns its latest revision, its latest changes, and the state of its users and roles.
 fn inspect(
     snapshot: &File,
     last: Position,
     proof: Option<i64>,
 ) -> Result<(i64, LastChanges, Auth), Error> {
     let db = temporary::open_database(snapshot)?;
-    if let Some(problem) = db.check()?.first() {
-        return Err(Error::Snapshot(format!("it is damaged: {problem}")));
-    }
     let tx = db.begin_read()?;
     if tx.bucket(Bucket::Key.name().as_bytes())?.is_none() {
         return Err(Error::Snapshot("it is no database of etcd".to_owned()));
@@ -182,6 +220,20 @@ fn inspect(
         LastChanges::of(&tx, last.revision)?,
         database::auth(&tx)?,
     ))
+}
+
+/// Verifies every page of a database. Returns its state, and the reason if it does not descend from the previous one.
+fn examine_keys(
+    snapshot: &File,
+    previous: Option<&Lineage>,
+) -> Result<(Lineage, Option<Divergence>), Error> {
+    let db = temporary::open_database(snapshot)?;
+    if let Some(problem) = db.check()?.first() {
+        return Err(Error::Snapshot(format!("it is damaged: {problem}")));
+    }
+    let tx = db.begin_read()?;
+    let divergence = previous.map_or(Ok(None), |previous| previous.divergence_of(&tx))?;
+    Ok((Lineage::of(&tx)?, divergence))
 }
 
 /// The error for a snapshot that does not continue the series.

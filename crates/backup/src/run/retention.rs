@@ -2,11 +2,13 @@
 //! keep.
 //!
 //! The age of a file is the time that the backup covers after it, not the time on a clock. Files therefore do not age
-//! when a clock jumps or while no run is active. The two latest undamaged snapshots are always kept.
+//! when a clock jumps or while no run is active. The two latest undamaged snapshots are always kept. Nothing expires while
+//! a series is not accepted.
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use crate::acceptance::Unaccepted;
 use crate::catalog::{Catalog, File, Series};
 use crate::moment::Moment;
 use crate::names::{self, FileName, FullName};
@@ -52,6 +54,9 @@ pub fn replaced(catalog: &Catalog, is_whole: impl Fn(&str) -> bool) -> Vec<Strin
 /// Returns the files of `catalog` that are older than the history to keep. Only the files in `undamaged` count as
 /// history. `current` is the series that the run writes.
 pub fn expired(catalog: &Catalog, undamaged: &Catalog, limits: Limits, current: &str) -> Expired {
+    if Unaccepted::of(catalog).is_some() {
+        return Expired::default();
+    }
     let mut covered = Duration::ZERO;
     let mut fulls = undamaged.series.iter().rev().flat_map(|series| {
         let indexes = (0..series.fulls.len()).rev();
@@ -106,7 +111,7 @@ fn coverage(series: &Series, full: &FullName, next: Option<&FullName>, limits: L
 
 /// Returns the files and marks of a series that only restores before a snapshot need; all of them without a snapshot.
 fn before<'a>(series: &'a Series, kept: Option<&'a FullName>) -> impl Iterator<Item = String> {
-    let fulls = series.fulls.iter().map(|full| &full.path);
+    let fulls = series.snapshots().map(|full| &full.path);
     let changes = series.changes.iter().map(|file| &file.path);
     // Delete snapshots before changes. Changes without a snapshot are harmless, but a snapshot without its changes looks
     // like a gap if the deletion is interrupted.
@@ -115,9 +120,7 @@ fn before<'a>(series: &'a Series, kept: Option<&'a FullName>) -> impl Iterator<I
         let name = path.rsplit('/').next().unwrap_or_default();
         match (kept, FileName::parse(names::without_mark(name))) {
             (None, _) => true,
-            (Some(kept), Some(FileName::Full(full))) => {
-                (full.revision, full.time) < (kept.revision, kept.time)
-            }
+            (Some(kept), Some(FileName::Full(full))) => full.order() < kept.order(),
             (Some(kept), Some(FileName::Changes(changes))) => changes.to <= kept.revision,
             (Some(_), None) => false,
         }
@@ -128,7 +131,7 @@ fn before<'a>(series: &'a Series, kept: Option<&'a FullName>) -> impl Iterator<I
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::names::{ChangesName, Checksum};
+    use crate::names::{ChangesName, Checksum, SeriesMark};
 
     const FIRST: &str = "00000001-r";
 
@@ -138,6 +141,7 @@ mod tests {
 
     fn full(series: &str, revision: i64, time: i64) -> File<FullName> {
         let name = FullName {
+            is_users_only: false,
             revision,
             time: hour(time),
             run: "r".to_owned(),
@@ -216,6 +220,28 @@ mod tests {
         assert_eq!(clean(both(), 0, &[]).0, [30, 100]);
         assert_eq!(clean(both(), 0, &[full(FIRST, 30, 30)]).0, [20, 30, 100]);
         assert_eq!(clean(both(), 1000, &[]).0, [10, 20, 30, 100]);
+    }
+
+    #[test]
+    fn nothing_expires_after_a_break_until_it_or_a_later_series_is_accepted() {
+        let kept = |second: std::ops::Range<i64>, marks: &[(usize, SeriesMark)]| {
+            let mut all = vec![
+                series(FIRST, 20..31),
+                series("00000002-r", second),
+                series("00000003-r", 100..111),
+            ];
+            for (at, mark) in marks {
+                let path = mark.of(&all[*at].name);
+                all[*at].marks.insert(path);
+            }
+            clean(all, 0, &[]).0.len()
+        };
+        let (diverged, accepted) = ((1, SeriesMark::Diverged), |at| (at, SeriesMark::Accepted));
+        assert_eq!(kept(40..41, &[]), 2);
+        assert_eq!(kept(10..11, &[]), 5, "the revision went back");
+        assert_eq!(kept(40..41, &[diverged, accepted(0)]), 5);
+        assert_eq!(kept(40..41, &[diverged, accepted(1)]), 2);
+        assert_eq!(kept(10..11, &[diverged, accepted(2)]), 2);
     }
 
     #[test]

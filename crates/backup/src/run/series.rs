@@ -24,6 +24,8 @@ pub struct Start {
     pub confirmed: Option<Moment>,
     /// The last full snapshot of the series.
     pub full: Option<FullName>,
+    /// The last snapshot of the users, if it is later.
+    pub users: Option<FullName>,
     /// The description of the series, if it [waits for a confirmation](confirm).
     pub unconfirmed: Option<SeriesInfo>,
 }
@@ -79,6 +81,7 @@ pub async fn start(
                     current: now.revision,
                     confirmed: (now.revision != point.revision).then_some(point.time),
                     full: series.fulls.last().map(|full| full.name.clone()),
+                    users: series.latest_users().cloned(),
                     unconfirmed: series.is_unconfirmed.then(|| info_of(series)),
                 });
             }
@@ -109,6 +112,7 @@ pub async fn start(
         current: now.revision,
         confirmed: None,
         full: None,
+        users: None,
         unconfirmed: info.unconfirmed.then_some(info),
     })
 }

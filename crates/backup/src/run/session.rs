@@ -16,7 +16,7 @@ use super::backoff::Backoff;
 use super::check::{Checker, Expected, Findings};
 use super::clock::Clock;
 use super::follow::{self, Batch, Received};
-use super::full::{self, Prepared};
+use super::full::{self, Extent, Prepared};
 use super::probe::{self, Probe};
 use super::recorder::{Recorder, Save};
 use super::schedule::{Schedule, Step};
@@ -24,6 +24,7 @@ use super::series::{self, Start};
 use super::watched::Revisions;
 use super::{Context, mixed, owner};
 use crate::error::Error;
+use crate::lineage::Lineage;
 use crate::moment::Moment;
 use crate::state::State;
 
@@ -61,6 +62,8 @@ pub struct Session<'a> {
     /// What the watch has delivered lately, and since the request of a snapshot that is not compared.
     watched: Revisions,
     is_comparing: bool,
+    /// The latest state of this series. It is complete once the series has a snapshot.
+    lineage: Lineage,
     /// `None` while it runs.
     checker: Option<Checker>,
     changes: mpsc::Receiver<Received>,
@@ -221,13 +224,16 @@ impl<'a> Session<'a> {
         if let Some(full) = &start.full {
             context.status.full(full.time, full.sum.bytes);
         }
+        // Until a state names a snapshot, its lineage may be that of the series before.
+        let is_own = start.full.is_some() && state.full_ms.is_some();
         Self {
             context,
+            lineage: state.lineage.clone().filter(|_| is_own).unwrap_or_default(),
             state: state.clone(),
             listed_state: None,
             clock,
             recorder: Recorder::new(start.at, confirmed, now),
-            schedule: Schedule::new(&context.settings, start.full.clone(), state, now),
+            schedule: Schedule::new(&context.settings, &start, state, now),
             checker: Some(Checker::new(context, &start.series)),
             changes: follow::start(context, start.at),
             watched: Revisions::at(start.at),
@@ -342,6 +348,7 @@ impl<'a> Session<'a> {
             let is_written = self.state.series == self.start.series;
             let expected = Expected {
                 full: full.clone(),
+                users: self.schedule.last_with_users().unwrap_or(full).clone(),
                 revision: if is_written { self.state.revision } else { 0 },
                 first_state: self.state.first_kept(),
             };
@@ -352,10 +359,10 @@ impl<'a> Session<'a> {
     fn received(&mut self, batch: &Batch) {
         let (status, every) = (&self.context.status, self.context.settings.every);
         status.received(batch.events.len());
-        batch
-            .events
-            .iter()
-            .for_each(|event| self.watched.add(event));
+        for event in &batch.events {
+            self.watched.add(event);
+            self.lineage.add(event);
+        }
         if !self.is_comparing {
             self.watched.shorten();
         }
@@ -449,6 +456,9 @@ impl<'a> Session<'a> {
             ..self.state.clone()
         };
         self.schedule.describe(&mut state);
+        if state.full_ms.is_some() {
+            state.lineage = Some(self.lineage.clone());
+        }
         self.context.source.describe(&mut state);
         self.saving_to = save.last.revision;
         self.saving = Task::spawn(store(
@@ -524,13 +534,13 @@ impl<'a> Session<'a> {
         let context = self.context;
         match self.schedule.next(self.saving_to) {
             Some(Step::Receive) => {
-                self.is_comparing = true;
                 context.status.taking_full();
-                context.is_copying.store(true, Ordering::Relaxed);
-                let now = self.clock.now();
-                self.receiving =
-                    Task::spawn(full::prepare(context.clone(), self.recorder.last(), now));
+                let is_first = self.schedule.last().is_none();
+                self.receive(Extent::Full(
+                    self.state.lineage.clone().filter(|_| is_first),
+                ));
             }
+            Some(Step::ReceiveUsers) => self.receive(Extent::Users),
             // Only the watch shows that a later revision continues this series.
             Some(Step::Store(prepared, _))
                 if prepared.name.revision > self.recorder.last().revision => {}
@@ -545,6 +555,13 @@ impl<'a> Session<'a> {
             }
             None => {}
         }
+    }
+
+    fn receive(&mut self, extent: Extent) {
+        self.is_comparing = true;
+        self.context.is_copying.store(true, Ordering::Relaxed);
+        let (last, now) = (self.recorder.last(), self.clock.now());
+        self.receiving = Task::spawn(full::prepare(self.context.clone(), last, extent, now));
     }
 
     fn reject_snapshot(&mut self) {
@@ -564,9 +581,17 @@ impl<'a> Session<'a> {
         self.save_due = Some(Instant::now());
         let (status, name) = (&self.context.status, &stored.name);
         status.stored(name.sum.bytes);
+        let Some(lineage) = &stored.lineage else {
+            return status.saved_users(stored.auth.revision);
+        };
+        self.lineage.rebase(lineage);
         status.full(name.time, name.sum.bytes);
         let text = format!("saved a full snapshot at revision {}", name.revision);
         status.report("info", &text);
+        if let Some(reason) = stored.divergence {
+            let text = format!("the cluster does not descend from the saved one: {reason}");
+            status.report("warn", &text);
+        }
     }
 
     fn checked(&mut self, checker: Checker, findings: Findings) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::acceptance::Unaccepted;
 use crate::moment::Moment;
 use crate::state::{self, State};
 
@@ -42,6 +43,8 @@ pub struct Status {
     cleanup_failure: Mutex<Option<Problem>>,
     /// Two endpoints that have led to different clusters.
     conflict: Mutex<Option<String>>,
+    /// The break between series that waits for an operator.
+    unaccepted: Mutex<Option<Unaccepted>>,
     last_report: Mutex<String>,
 }
 
@@ -99,6 +102,7 @@ impl Status {
             save_failure: Mutex::new(None),
             cleanup_failure: Mutex::new(None),
             conflict: Mutex::new(None),
+            unaccepted: Mutex::new(None),
             last_report: Mutex::new(String::new()),
         }
     }
@@ -160,6 +164,15 @@ impl Status {
         self.restorable();
     }
 
+    /// Records that the users of a snapshot were saved.
+    pub(crate) fn saved_users(&self, auth_revision: u64) {
+        *self.full_failure.lock() = None;
+        self.report(
+            "info",
+            &format!("saved the users and roles at auth revision {auth_revision}"),
+        );
+    }
+
     pub(crate) fn full_failed(&self, error: &dyn std::fmt::Display) {
         let text = format!("a full snapshot has failed: {error}");
         raise(&self.full_failure, &text);
@@ -193,6 +206,7 @@ impl Status {
     /// Records that another run has changed the state.
     pub(crate) fn stands_by(&self, before: &State, after: &State) {
         *self.standby.lock() = Some(after.every());
+        *self.unaccepted.lock() = None;
         for failure in [
             &self.save_failure,
             &self.full_failure,
@@ -244,6 +258,14 @@ impl Status {
         }
     }
 
+    /// Records whether series wait for an operator, and reports a change.
+    pub(super) fn unaccepted(&self, found: Option<Unaccepted>) {
+        let before = std::mem::replace(&mut *self.unaccepted.lock(), found);
+        if let Some(found) = found.filter(|it| Some(*it) != before) {
+            self.report("warn", &found.to_string());
+        }
+    }
+
     /// Records why the run saves nothing more, and reports it once.
     pub(super) fn stopped_saving(&self, text: &str) {
         let before = self.conflict.lock().replace(text.to_owned());
@@ -285,6 +307,9 @@ impl Status {
             let text = format!("the backup is {seconds} s behind the cluster: {}", last());
             return (false, text);
         }
+        if let Some(unaccepted) = *self.unaccepted.lock() {
+            return (false, unaccepted.to_string());
+        }
         if standby.is_some() {
             return (
                 true,
@@ -311,6 +336,7 @@ impl Status {
         let age = self.age(now);
         let standby = self.standby.lock().is_some();
         let restorable = self.unrestorable.lock().is_none();
+        let unaccepted = self.unaccepted.lock().is_some();
         let failing = |failure: &Mutex<Option<Problem>>| {
             let since = failure.lock().as_ref().map(|one| one.since);
             since.map_or(0.0, |since| now.since(since).as_secs_f64())
@@ -319,6 +345,7 @@ impl Status {
         let rows = [
             ("age_seconds", "Time since every change was saved and could be restored.", age.as_secs_f64()),
             ("restorable", "1 if the latest saved state can be restored.", f64::from(u8::from(restorable))),
+            ("unaccepted", "1 while a series that does not descend from the one before is not accepted.", f64::from(u8::from(unaccepted))),
             ("saved_revision", "The last saved revision.", signed(&self.saved_revision)),
             ("full_timestamp_seconds", "When the last full snapshot began.", signed(&self.full_ms) / 1000.0),
             ("full_bytes", "Stored size of the last full snapshot.", number(&self.full_bytes)),

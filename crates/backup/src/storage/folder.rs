@@ -180,7 +180,9 @@ fn is_backup_file(path: &str) -> bool {
     match path.split_once('/') {
         Some((names::STATES, _)) => names::is_numbered_state(path),
         Some((_, name)) => {
-            name == names::SERIES || names::FileName::parse(names::without_mark(name)).is_some()
+            name == names::SERIES
+                || names::SeriesMark::is_one(name)
+                || names::FileName::parse(names::without_mark(name)).is_some()
         }
         None => path == names::STATE,
     }

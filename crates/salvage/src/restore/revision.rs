@@ -22,7 +22,7 @@ const REVISION_LIMIT: i64 = i64::MAX / 2;
 
 /// Returns the amount that raises `latest` to the microseconds since 1970, if it is below them. They stay below 2^53 until the year
 /// 2255, so a client can hold them in a floating-point number.
-pub(super) fn bump_to_clock(latest: i64, now: SystemTime) -> Option<u64> {
+pub fn bump_to_clock(latest: i64, now: SystemTime) -> Option<u64> {
     let micros = u64::try_from(now.duration_since(UNIX_EPOCH).ok()?.as_micros()).ok()?;
     (micros.checked_sub(u64::try_from(latest).ok()?)).filter(|bump| *bump > 0)
 }

@@ -9,7 +9,7 @@ use crate::flags::{
 
 const AT: Flag = text(
     "at",
-    "the time to go back to: 2026-12-21T09:37:00Z, \"2026-12-21 09:37\" (in UTC), 10:37+01:00 (today) or \"10 minutes ago\"; the last saved change if not set",
+    "the time to go back to: 2026-12-21T09:37:00Z, \"2026-12-21 09:37 UTC\", 10:37+01:00 (today) or \"10 minutes ago\"; the last saved change if not set",
 );
 const REVISION: Flag = flag(
     "revision",
@@ -21,7 +21,7 @@ const SERIES: Flag = flag(
     "series",
     Kind::Uint,
     "0",
-    "the series to read, as `backup list` shows it; needed if a revision exists in more than one",
+    "the series to read, as `backup list` shows it; needed if a revision exists in more than one, or if the series is not accepted",
 );
 const IDENTITY: Flag = text(
     "identity",
@@ -35,6 +35,13 @@ const PREFIX: Flag = text(
     "prefix",
     "required: the beginning of the keys; \"\" means all keys",
 );
+
+pub static ACCEPT: [Flag; 1] = [flag(
+    "series",
+    Kind::Uint,
+    "0",
+    "required: the series that has the right data, as `backup list` shows it",
+)];
 
 pub static RUN: [Flag; 12] = [
     CACERT,
@@ -177,7 +184,7 @@ pub static RESTORE: [Flag; 13] = [
         "bump-revision",
         Kind::Uint,
         "1000000000",
-        "number of revisions to skip, so that watchers and Kubernetes notice the restore; they are marked as compacted. 0 skips none",
+        "number of revisions to skip, so that watchers and Kubernetes notice the restore; they are marked as compacted. If not set, as many as lead above every series. 0 skips none",
     ),
     DATA_DIR,
     IDENTITY,
@@ -189,7 +196,7 @@ pub static RESTORE: [Flag; 13] = [
     SERIES,
     text(
         "snapshot",
-        "the full snapshot to take users and roles from, as the restore on the first machine prints it",
+        "the snapshot to take users and roles from, as the restore on the first machine prints it",
     ),
     WAL_DIR,
     WORK_DIR,

@@ -1,6 +1,7 @@
 //! `backup`: makes continuous backups of a running cluster, and reads, compares and restores them. This module reads
 //! flags and prints results. Everything else is in the crate `ferrite-backup`.
 
+mod accept;
 pub mod connect;
 mod diff;
 pub mod flags;
@@ -9,9 +10,12 @@ mod list;
 mod preview;
 mod print;
 mod restore;
+pub mod rotate;
 mod run;
 mod undo;
 mod verify;
+
+use std::time::UNIX_EPOCH;
 
 use ferrite_backup::history::{History, Target};
 use ferrite_backup::temporary::WorkDir;
@@ -41,6 +45,8 @@ pub enum BackupCommand {
     Restore,
     /// Compares a backup with the cluster.
     Verify,
+    /// Records that a series has the right data.
+    Accept,
 }
 
 impl From<Error> for Failure {
@@ -93,6 +99,7 @@ pub fn run(what: BackupCommand, call: &Invocation) -> Result<(), Failure> {
             BackupCommand::Undo => undo::run(storage, values).await,
             BackupCommand::Restore => restore::run(storage, values).await,
             BackupCommand::Verify => verify::run(storage, values).await,
+            BackupCommand::Accept => accept::run(storage, values).await,
         }
     });
     // A call to a share that hangs must not keep the process alive.
@@ -149,8 +156,17 @@ fn time(text: &str) -> Result<Target, Failure> {
         Some(Ok(revision)) if revision > 0 => Ok(Target::Revision(revision)),
         Some(_) => Err(bad(format!("{text:?} is not a revision such as rev:1000"))),
         None if is_unset || text.eq_ignore_ascii_case("now") => Ok(Target::Latest),
-        None => Ok(Target::At(Moment::parse(text, Moment::now())?)),
+        None => Ok(Target::At(Moment::parse(
+            text,
+            Moment::now(),
+            local_offset,
+        )?)),
     }
+}
+
+/// How many seconds the zone of this machine is ahead of UTC at a time.
+fn local_offset(at: Moment) -> i64 {
+    ferrite_os::local_offset_seconds(UNIX_EPOCH + at.since(Moment(0)))
 }
 
 /// Prints why the result may differ from what was requested.

@@ -2,6 +2,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use ferrite_backup::acceptance::Unaccepted;
 use ferrite_backup::catalog::{Catalog, Series};
 use ferrite_backup::view::Difference;
 use ferrite_cli::output_format::push_line;
@@ -132,7 +133,7 @@ pub fn list(form: OutputFormat, catalog: &Catalog) -> Result<(), Failure> {
     let mut rows = Vec::new();
     let mut objects = Vec::new();
     let mut previous: Option<(i64, u64)> = None;
-    let marked = catalog.marked_damaged();
+    let (marked, unaccepted) = (catalog.marked_damaged(), Unaccepted::of(catalog));
     let mut catalog = catalog.clone();
     catalog.without(&marked);
     for series in &catalog.series {
@@ -160,6 +161,7 @@ pub fn list(form: OutputFormat, catalog: &Catalog) -> Result<(), Failure> {
                 "series": series.number(),
                 "unconfirmed": series.is_unconfirmed,
                 "mixed": series.is_mixed,
+                "unaccepted": unaccepted.is_some_and(|it| it.first <= series.number()),
             }));
             rows.push((span.clone(), gap, series.number()));
             previous = Some((span.to.revision, series.cluster_id));
@@ -208,6 +210,9 @@ pub fn list(form: OutputFormat, catalog: &Catalog) -> Result<(), Failure> {
                 console::out(table::render(&header, &part).as_bytes());
             }
             catalog.series.iter().for_each(print_doubts);
+            if let Some(unaccepted) = unaccepted {
+                console::line(&format!("not accepted: {unaccepted}"));
+            }
             for name in cut {
                 console::line(&format!("damaged: {name} was cut off"));
             }

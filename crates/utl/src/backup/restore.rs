@@ -1,6 +1,7 @@
 //! `backup restore`: creates a data directory from a backup.
 
 use std::path::PathBuf;
+use std::time::SystemTime;
 
 use ferrite_backup::assemble::{self, Leases};
 use ferrite_backup::history::{Chosen, History};
@@ -9,6 +10,7 @@ use ferrite_cli::console;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_cli::progress::{Progress, Unit};
 use ferrite_salvage::log;
+use ferrite_salvage::restore::bump_to_clock;
 
 use super::{history, report_damage, target};
 use crate::error::Failure;
@@ -25,9 +27,15 @@ pub(super) async fn run(storage: Storage, values: &ParsedFlags) -> Result<(), Fa
     let chosen = history.choose(target).await?;
     choice::refuse_incomplete(&history, &chosen)?;
     match values.text("snapshot") {
-        id if id.is_empty() => choice::refuse_ambiguous(&history, &chosen)?,
+        id if id.is_empty() => {
+            choice::refuse_outdated_auth(&history, &chosen)?;
+            choice::refuse_ambiguous(&history, &chosen)?;
+        }
         id => history.select_snapshot(&id),
     }
+    let is_alone = restore.cluster()?.members.len() == 1;
+    let bump = revision_bump(&history, &chosen, values, is_alone);
+    restore.bump_revision = bump;
     let database = restore.unnamed_file()?;
     restore.snapshot = ferrite_os::path_of(&database);
     let text = format!("restoring revision {}", chosen.revision);
@@ -36,14 +44,37 @@ pub(super) async fn run(storage: Storage, values: &ParsedFlags) -> Result<(), Fa
     let applied = |count| progress.set(count);
     let restored = assemble::database(&mut history, &chosen, &database, applied).await?;
     drop(progress);
+    if values.text("snapshot").is_empty() {
+        choice::refuse_lost_auth(&history, &chosen, &restored)?;
+    }
     restore.run_on(&database)?;
     report_damage(&history);
     report_guessed(&restored.leases);
     if let Some(warning) = choice::auth_warning(&history, &chosen, restored.is_auth_enabled) {
         log::warn(&warning, &[]);
     }
-    print_flags(&history, &chosen, values);
+    print_flags(&history, &chosen, bump);
     Ok(())
+}
+
+/// The number of revisions to skip. A given number is used as it is, because all members need the same one.
+///
+/// A cluster of one reads the clock, as in `snapshot restore`. That also leads above an earlier restore which no run has saved.
+fn revision_bump(history: &History, chosen: &Chosen, values: &ParsedFlags, is_alone: bool) -> u64 {
+    let (bump, highest) = (values.uint("bump-revision"), history.highest_revision());
+    let leads_above = |bump: &u64| chosen.revision.saturating_add_unsigned(*bump) > highest;
+    if !values.changed("bump-revision") {
+        return bump_to_clock(chosen.revision, SystemTime::now())
+            .filter(|bump| is_alone && leads_above(bump))
+            .unwrap_or_else(|| choice::revision_bump(chosen.revision, highest, bump));
+    }
+    if bump > 0 && !leads_above(&bump) {
+        let text = format!(
+            "--bump-revision {bump} does not lead above revision {highest}, which clients may have seen; pass it only to match a member of the same restore"
+        );
+        log::warn(&text, &[]);
+    }
+    bump
 }
 
 fn report_guessed(leases: &Leases) {
@@ -60,7 +91,7 @@ fn report_guessed(leases: &Leases) {
 }
 
 /// Prints the flags that give the same state, whatever is saved later.
-fn print_flags(history: &History, chosen: &Chosen, values: &ParsedFlags) {
+fn print_flags(history: &History, chosen: &Chosen, bump: u64) {
     let (Some(series), Some(full)) = (history.series_named(&chosen.series), history.used()) else {
         return;
     };
@@ -69,14 +100,10 @@ fn print_flags(history: &History, chosen: &Chosen, values: &ParsedFlags) {
         "restored revision {revision}, with the users and roles of {}",
         full.time
     ));
-    let mut flags = format!(
-        "--series {} --revision {revision} --snapshot {}",
+    let flags = format!(
+        "--series {} --revision {revision} --snapshot {} --bump-revision {bump}",
         series.number(),
         full.id()
     );
-    if values.changed("bump-revision") {
-        let bump = values.uint("bump-revision");
-        flags.push_str(&format!(" --bump-revision {bump}"));
-    }
     console::line(&format!("on the other machines, pass: {flags}"));
 }

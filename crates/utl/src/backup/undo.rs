@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ferrite_backup::history::{Chosen, History, Target};
 use ferrite_backup::scope::{Scope, Selector};
-use ferrite_backup::undo::{self, Step};
+use ferrite_backup::undo::{self, Plan};
 use ferrite_backup::{Moment, Storage, view};
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_cli::{console, go_text};
@@ -58,14 +58,14 @@ pub(super) async fn run(storage: Storage, values: &ParsedFlags) -> Result<(), Fa
             format!("the keys are as at revision {revision}")
         };
         console::line(&format!("nothing to put back: {reason}"));
-        return Ok(());
+        return fail_with(skipped(&plan));
     }
     if !values.bool("yes") && !confirm(&moment, Counts::of(&plan.steps)) {
         console::line("nothing was changed; --yes makes these changes");
         return Ok(());
     }
     let wait = values.duration("check-after");
-    apply(&client, &scope, &plan.steps, revision, wait).await
+    apply(&client, &scope, &plan, revision, wait).await
 }
 
 /// The keys that the flags select.
@@ -141,16 +141,16 @@ fn confirm(moment: &str, counts: Counts) -> bool {
 async fn apply(
     client: &Client,
     scope: &Scope,
-    steps: &[Step],
+    plan: &Plan,
     revision: i64,
     wait: Duration,
 ) -> Result<(), Failure> {
-    let outcome = undo::apply(client, steps).await;
+    let outcome = undo::apply(client, &plan.steps).await;
     let done = outcome.done.len();
     if let Some(error) = outcome.interrupted {
         let message = format!(
             "{error}; at least {done} of {} change(s) were made, and an undo to revision {revision} makes the others",
-            steps.len()
+            plan.steps.len()
         );
         return Err(Failure::new(ERROR, message));
     }
@@ -172,13 +172,25 @@ async fn apply(
         .refused
         .iter()
         .map(|(key, reason)| format!("the cluster refused {}: {reason}", go_text::quote(key)));
-    let problems: Vec<String> = refused
+    let problems = refused
+        .chain(skipped(plan))
         .chain(naming(&outcome.conflicts, "were written meanwhile and are unchanged"))
         .chain(naming(
             &drift.deleted,
             "were put back, and another client has deleted them again (in Kubernetes, stop the controller manager and repeat the undo)",
-        ))
-        .collect();
+        ));
+    fail_with(problems)
+}
+
+/// Says how many keys cannot be put back. The preview has named them.
+fn skipped(plan: &Plan) -> Option<String> {
+    let count = plan.expired.len();
+    (count > 0).then(|| format!("{count} key(s) were skipped, because their leases have ended"))
+}
+
+/// Fails if there is a problem.
+fn fail_with(problems: impl IntoIterator<Item = String>) -> Result<(), Failure> {
+    let problems = Vec::from_iter(problems);
     match problems.is_empty() {
         true => Ok(()),
         false => Err(Failure::new(ERROR, problems.join("\n"))),

@@ -25,6 +25,10 @@ pub enum ChartError {
     #[error("there is no snapshot {0:?}; the volume has {1:?}")]
     NoSnapshot(String, Vec<String>),
     #[error(
+        "{later} does not descend from {earlier}, so the cluster may have lost its data; set restore.snapshot to one of these names"
+    )]
+    Unaccepted { earlier: String, later: String },
+    #[error(
         "the volume needs room for two snapshots, and lacks {0} bytes; raise snapshots.storage.size"
     )]
     NoRoom(u64),

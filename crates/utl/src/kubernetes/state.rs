@@ -42,7 +42,7 @@ impl State {
             .strip_suffix(TIME_LINE[1])?
             .rsplit_once(TIME_LINE[0])?;
         let now = Moment::now();
-        let age = now.0.abs_diff(Moment::parse(time, now).ok()?.0);
+        let age = now.0.abs_diff(Moment::parse(time, now, |_| 0).ok()?.0);
         Some((lines.trim_end(), Duration::from_millis(age)))
     }
 

@@ -58,13 +58,15 @@ spec:
                   now=$(date -u +%Y%m%dT%H%M%SZ)
                   cd /var/lib/etcd-backup
                   find . -maxdepth 1 -name "*.part" -delete
+                  {{- with .Values.snapshots.accept }}
+                  if [ -e {{ . }}.unaccepted ]; then mv {{ . }}.unaccepted {{ . }}.db; fi
+                  {{- end }}
                   # Without a member, fail here: at the job's deadline the pod is deleted with its log.
                   etcdctl endpoint status --dial-timeout=5m --command-timeout=5m
                   etcdutl kubernetes prune
                   etcdctl snapshot save "$now.part"
                   etcdutl snapshot status "$now.part"
-                  mv "$now.part" "$now.db"
-                  find . -maxdepth 1 -name "*.db" -mtime +14 -delete
+                  etcdutl backup rotate "$now.part"
               env:
                 {{- include "ferrite.clientVariables" (list . (include "ferrite.name" .)) | nindent 16 }}
               resources:

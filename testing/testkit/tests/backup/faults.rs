@@ -158,7 +158,7 @@ async fn a_clock_that_jumps_loses_nothing() {
             ahead = jumping_clock();
             eventually("a later time is saved", WAIT_TIMEOUT, async || {
                 let last = backup.list().pop()?;
-                let to = Moment::parse(last["to"].as_str()?, ahead).ok()?;
+                let to = Moment::parse(last["to"].as_str()?, ahead, |_| 0).ok()?;
                 (to > ahead).then_some(())
             })
             .await;
@@ -225,7 +225,8 @@ async fn a_restored_cluster_is_not_mixed_with_the_old_one() {
     backup.saved(last).await;
     let spans = backup.list();
     assert_eq!(spans.len(), 2, "{spans:?}");
-    assert_eq!(backup.ok("get", &["k"]), "k\nnewest\n");
+    assert_eq!(spans[1]["unaccepted"], true);
+    assert_eq!(backup.ok("get", &["k", "--series=2"]), "k\nnewest\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -206,7 +206,7 @@ async fn a_stopped_backup_and_a_time_in_its_outage_are_reported() {
     };
     assert_eq!(at(idle).text(), "k\n1\n");
     let doubtful = at(outage);
-    assert_eq!(doubtful.stdout, "k\n2\n");
+    assert_eq!(doubtful.code(), Some(1), "{doubtful:?}");
     assert!(doubtful.stderr.contains("no run received"), "{doubtful:?}");
 }
 

@@ -8,6 +8,7 @@ mod faults;
 mod google;
 mod health;
 mod kubernetes;
+mod lost_data;
 mod memory_bucket;
 mod point_in_time;
 mod recovery_commands;

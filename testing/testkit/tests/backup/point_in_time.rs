@@ -147,7 +147,7 @@ async fn finish(backups: &Backups<'_>, client: &Client) -> Contents {
     for backup in [&backups.folder, &backups.bucket] {
         let flags = ["--endpoints", &backup.endpoints, AS_ROOT];
         wait_until("the backup is equal", async || {
-            // The auth switch needs a snapshot.
+            // The auth switch is saved apart from the keys.
             let outcome = backup.outcome("verify", &flags);
             let is_equal = outcome.code() == Some(0);
             assert!(

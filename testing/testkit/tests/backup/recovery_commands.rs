@@ -6,9 +6,7 @@ use ferrite_backup::history::{History, Target};
 use ferrite_backup::view::{self, Selection};
 use ferrite_backup::{Identities, Storage};
 use ferrite_testkit::calls::{get, put};
-use ferrite_testkit::{
-    Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, pb, requests, run, wait_until,
-};
+use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, pb, requests, run};
 use serde_json::Value;
 
 use crate::restore_support::noise;
@@ -109,10 +107,7 @@ async fn etcd_and_ferrite_start_on_a_restored_directory() {
         name: "reader".to_owned(),
     };
     client.auth().role_add(role).await.expect("a role");
-    wait_until("a snapshot with the role", async || {
-        run_process.log().matches("saved a full snapshot").count() == 2
-    })
-    .await;
+    run_process.logs("saved the users").await;
     calls::grant(&client, 7, 600).await;
     let request = requests::leased_put("leased", "", 7);
     client.kv().put(request).await.expect("a put");

@@ -84,12 +84,14 @@ impl Buckets {
     }
 }
 
-/// Runs `restore` into a temporary directory. The buckets are empty if it fails.
+/// Runs `restore` into a temporary directory, for one of two members, so that the result does not depend on the clock. The
+/// buckets are empty if it fails.
 pub fn try_restore(backup: &Backup, flags: &[&str]) -> (Outcome, Buckets) {
     let dir = tempfile::tempdir().expect("a folder");
     let data_dir = dir.path().join("data");
     let flag = format!("--data-dir={}", data_dir.display());
-    let outcome = backup.outcome("restore", &[flags, &[&flag]].concat());
+    let members = "--initial-cluster=default=http://localhost:2380,other=http://localhost:2381";
+    let outcome = backup.outcome("restore", &[flags, &[&flag, members]].concat());
     let buckets = (outcome.code() == Some(0)).then(|| Buckets::of(&data_dir));
     (outcome, buckets.unwrap_or_default())
 }

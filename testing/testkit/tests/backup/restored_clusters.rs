@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::time::{Duration, Instant};
 
 use ferrite_testkit::calls::{compact, get, grant, put, revoke};
-use ferrite_testkit::{Client, Cluster, ServerKind, calls, pb, requests, wait_until};
+use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, calls, pb, requests, wait_until};
 use tokio::task::JoinSet;
+use tokio_stream::StreamExt;
 
 use crate::health::{metric, observed};
+use crate::lost_data::lose_disk;
 use crate::restore_support::{
     AS_ROOT, CHEAP_PASSWORDS, ROOT, add_user, attach, both_kinds, enable_auth, printed_flags,
     restore_member, restored, try_restore,
@@ -20,17 +23,6 @@ async fn with_users(kind: ServerKind) -> (Cluster, Client) {
     let client = cluster.client(0);
     add_user(&client, ROOT.0, "root").await;
     (cluster, client)
-}
-
-async fn snapshots(backup: &Backup, count: usize) {
-    wait_until("another snapshot", async || {
-        let files = backup.files("full-");
-        let stored = files
-            .iter()
-            .filter(|path| path.extension() == Some("gz".as_ref()));
-        stored.count() >= count
-    })
-    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,13 +69,13 @@ async fn the_auth_switch_is_saved_and_its_revision_needs_a_choice() {
     for kind in both_kinds() {
         let (cluster, client) = with_users(kind).await;
         let backup = Backup::of(&cluster).with(&[AS_ROOT]);
-        let _running = backup.start().await;
+        let running = backup.start().await;
         let last = put(&client, "k", "v").await;
         backup.saved(last).await;
         let revision = format!("--revision={last}");
         let (first, open) = try_restore(&backup, &[&revision]);
         enable_auth(&client).await;
-        snapshots(&backup, 2).await;
+        running.logs("saved the users").await;
         assert!(restored(&backup, &[]).is_auth_enabled(), "{kind:?}");
         backup.ok("verify", &["--endpoints", &backup.endpoints, AS_ROOT]);
 
@@ -115,8 +107,162 @@ async fn a_restore_says_if_the_auth_switch_could_not_be_saved() {
     running.terminate().await;
     let (refused, _) = try_restore(&backup, &[&format!("--revision={last}")]);
     assert!(refused.stderr.contains("add --snapshot"), "{refused:?}");
-    let (outcome, _) = try_restore(&backup, &[]);
+    let (refused, _) = try_restore(&backup, &[]);
+    assert_eq!(refused.code(), Some(1), "{refused:?}");
+    let (_, id) = refused
+        .stderr
+        .split_once("add --snapshot ")
+        .expect("a choice");
+    let (outcome, _) = try_restore(&backup, &["--snapshot", id.trim()]);
     assert!(outcome.stderr.contains("anybody can read"), "{outcome:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_password_and_a_deleted_user_are_saved_within_an_interval() {
+    const EVERY: Duration = Duration::from_secs(2);
+    let (cluster, client) = with_users(ServerKind::Ferrite).await;
+    add_user(&client, "alice", "root").await;
+    add_user(&client, "bob", "root").await;
+    enable_auth(&client).await;
+    let backup = Backup::of(&cluster).with(&[AS_ROOT, &format!("--every={EVERY:?}")]);
+    let running = backup.start().await;
+    let password = pb::AuthUserChangePasswordRequest {
+        name: "alice".to_owned(),
+        password: "new".to_owned(),
+        ..Default::default()
+    };
+    client
+        .auth()
+        .user_change_password(password)
+        .await
+        .expect("a password");
+    let bob = pb::AuthUserDeleteRequest {
+        name: "bob".to_owned(),
+    };
+    client.auth().user_delete(bob).await.expect("a deletion");
+    let changed = Instant::now();
+    let flags = ["--endpoints", &backup.endpoints, AS_ROOT];
+    wait_until("the users are saved", async || {
+        backup.outcome("verify", &flags).code() == Some(0)
+    })
+    .await;
+    // A busy machine gets a margin, which is less than the pause between other snapshots.
+    assert!(changed.elapsed() < EVERY * 4, "{:?}", changed.elapsed());
+    lose_disk(&cluster);
+    running.terminate().await;
+    assert_eq!(backup.files("full-").len(), 1, "the keys are not copied");
+
+    let (first, member) = try_restore(&backup, &[]);
+    let flags = printed_flags(&first.stdout);
+    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+    assert_eq!(restored(&backup, &flags), member);
+    restore_member(&backup, &cluster, 0, &[]);
+    cluster.start_all().await;
+    let client = cluster.client(0);
+    for name in ["alice", "bob"] {
+        client.login(name, ROOT.1).await.expect_err(name);
+    }
+    client.login("alice", "new").await.expect("a login");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_file_with_users_is_refused_by_a_restore_and_replaced_by_a_run() {
+    let (cluster, client) = with_users(ServerKind::Ferrite).await;
+    let backup = Backup::of(&cluster);
+    let lose_users = || {
+        for file in backup.files("users-") {
+            fs::remove_file(file).expect("a deletion");
+        }
+    };
+    let has_user = |name: &str| restored(&backup, &[]).0["authUsers"].contains_key(name.as_bytes());
+    let add = async |name: &str| {
+        let added = client
+            .auth()
+            .user_add(requests::add_user(name, ROOT.1))
+            .await;
+        added.expect("a user");
+        let flags = ["--endpoints", &backup.endpoints];
+        wait_until("the user is saved", async || {
+            backup.outcome("verify", &flags).code() == Some(0)
+        })
+        .await;
+    };
+    let running = backup.start().await;
+    add("alice").await;
+    running.terminate().await;
+    lose_users();
+    let (refused, _) = try_restore(&backup, &[]);
+    assert!(refused.stderr.contains("damaged or missing"), "{refused:?}");
+    let running = backup.start().await;
+    assert!(has_user("alice"));
+
+    add("bob").await;
+    lose_users();
+    wait_until("another snapshot", async || {
+        running.log().matches("saved a full snapshot").count() == 2
+    })
+    .await;
+    assert!(has_user("bob"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_restore_to_an_earlier_point_cancels_resumed_watches() {
+    let (cluster, client) = one_member().await;
+    let backup = Backup::of(&cluster);
+    let running = backup.start().await;
+    let early = put(&client, "k", "early").await;
+    backup.saved(put(&client, "k", "late").await).await;
+    running.terminate().await;
+    let early_flags = ["--series=1", &format!("--revision={early}")];
+    let restore = async |flags: &[&str]| {
+        lose_disk(&cluster);
+        restore_member(&backup, &cluster, 0, flags);
+        cluster.start_all().await;
+        cluster.client(0)
+    };
+    let (outcome, first) = try_restore(&backup, &[]);
+    let flags = printed_flags(&outcome.stdout);
+    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+    let client = restore(&flags).await;
+    let running = backup.start().await;
+    let seen = put(&client, "k", "seen").await;
+    backup.saved(seen).await;
+    running.terminate().await;
+    assert_eq!(
+        backup.ok("get", &["k"]),
+        "k\nseen\n",
+        "a restored cluster descends"
+    );
+    assert_eq!(restored(&backup, &flags), first, "a late member agrees");
+
+    // One of several members has only the backup to go by.
+    let flags = printed_flags(&try_restore(&backup, &early_flags).0.stdout);
+    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+    let client = restore(&flags).await;
+    assert_eq!(get(&client, "k").await.as_deref(), Some("early"));
+    assert_watch_is_compacted(&client, seen).await;
+
+    // A single member also passes the revisions that no run has saved.
+    let mut seen = put(&client, "k", "unsaved").await;
+    for _ in 0..2 {
+        let client = restore(&early_flags).await;
+        assert_watch_is_compacted(&client, seen).await;
+        seen = put(&client, "k", "unsaved").await;
+    }
+    let client = restore(&[&early_flags[..], &["--bump-revision=0"]].concat()).await;
+    assert_eq!(put(&client, "k", "next").await, early + 1);
+}
+
+async fn assert_watch_is_compacted(client: &Client, seen: i64) {
+    let request = requests::watch_range("k", "l", seen + 1);
+    let requests = tokio_stream::once(request).chain(tokio_stream::pending());
+    let stream = client.watch().watch(requests).await.expect("a watch");
+    let mut ends = stream
+        .into_inner()
+        .map(|it| it.expect("a response"))
+        .filter(|it| it.canceled);
+    let end = tokio::time::timeout(WAIT_TIMEOUT, ends.next()).await;
+    assert!(end.expect("in time").expect("an end").compact_revision > seen);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -295,8 +441,8 @@ async fn the_first_released_layout_is_restored() {
         let watched = at("2026-12-26T16:28:16.5Z");
         assert_eq!(watched.text(), "gone\n1\nk\n1\nold\n1\n");
         let outage = at("2026-12-26T16:28:22Z");
-        assert_eq!(outage.stdout, "gone\n1\nk\n2\nnew\n1\nold\n1\n");
-        assert!(outage.stderr.contains("no run received"), "{outage:?}");
+        assert!(outage.stderr.contains("pass rev:6 "), "{outage:?}");
+        assert_eq!(at("rev:6").stdout, "gone\n1\nk\n2\nnew\n1\nold\n1\n");
 
         restore_member(&backup, &new, 0, &[]);
         new.start_all().await;

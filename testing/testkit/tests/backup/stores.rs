@@ -240,6 +240,7 @@ async fn an_outdated_state_continues_only_the_same_cluster() {
     let running = backup.start().await;
     backup.saved(put(&client, "k", "newest").await).await;
     running.terminate().await;
+    backup.ok("accept", &["--series=2"]);
     assert_eq!(backup.ok("get", &["", "--prefix"]), "k\nnewest\n");
 
     // The remaining changes show that the first series is not the latest one.

@@ -111,6 +111,7 @@ async fn a_copy_that_alone_answers_at_new_endpoints_gets_an_unconfirmed_series()
 
     backup.endpoints = own.endpoints().join(",");
     backup.start().await.terminate().await;
+    backup.ok("accept", &["--series=3"]);
     assert_reads(&backup, &[], "own", "");
 }
 
@@ -376,6 +377,7 @@ async fn restore_behind_a_proxy(is_paused: bool) {
     .await;
     running.resume();
     backup.saved(revision).await;
+    backup.ok("accept", &["--series=2"]);
     assert_reads(&backup, &[], "restored", "the cluster was restored");
 }
 
@@ -396,6 +398,7 @@ async fn a_copy_with_another_deletion_at_a_compacted_revision_begins_a_new_serie
     let later = put(&own.client(0), "later", "v").await;
     let _running = backup.start().await;
     backup.saved(later).await;
+    backup.ok("accept", &["--series=2"]);
     assert_reads(&backup, &[], "own", "the cluster was restored");
 }
 

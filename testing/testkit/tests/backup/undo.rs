@@ -3,11 +3,12 @@
 use std::path::Path;
 
 use ferrite_backup::scope::{Scope, Selector};
-use ferrite_backup::undo;
+use ferrite_backup::{Moment, undo};
 use ferrite_client::{Client, Config};
-use ferrite_testkit::calls::{compact, get, put};
+use ferrite_testkit::calls::{compact, get, grant, put, revoke};
 use ferrite_testkit::{Cluster, Outcome, WAIT_TIMEOUT, eventually, ferrite_program, requests, run};
 
+use crate::restore_support::attach;
 use crate::tool::{Backup, delete, one_member};
 
 /// Takes a backup of the cluster as it is. Returns it with its revision.
@@ -308,4 +309,83 @@ async fn an_undo_changes_no_key_that_was_written_after_the_preview() {
     assert_eq!(outcome.conflicts, ["a"]);
     assert_eq!(get(&client, "a").await.as_deref(), Some("meanwhile"));
     assert_eq!(get(&client, "b").await.as_deref(), Some("then"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_time_in_an_outage_of_the_backup_is_refused_with_the_choices() {
+    let (cluster, client) = one_member().await;
+    put(&client, "k/a", "old").await;
+    let (backup, before) = saved(&cluster).await;
+    let good = put(&client, "k/a", "good").await;
+    let at = Moment::now().with_zone();
+    let bad = put(&client, "k/b", "bad").await;
+    let _running = backup.start_until("continuing after").await;
+    backup.saved(bad).await;
+
+    let flags = [
+        "--prefix=k/",
+        "--yes",
+        "--at",
+        &at,
+        "--endpoints",
+        &backup.endpoints,
+    ];
+    let refused = backup.outcome("undo", &flags);
+    assert_eq!(refused.code(), Some(1), "{refused:?}");
+    let choices = format!("from rev:{before} to rev:{bad}");
+    assert!(refused.stderr.contains(&choices), "{refused:?}");
+    assert_eq!(
+        actions(&undo(&backup, good, &flags[..2])),
+        [r#"delete "k/b""#]
+    );
+    assert_eq!(get(&client, "k/a").await.as_deref(), Some("good"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_time_without_a_zone_is_refused_unless_the_machine_is_in_utc() {
+    let (cluster, client) = one_member().await;
+    put(&client, "k", "v").await;
+    let (backup, _) = saved(&cluster).await;
+    let listed = backup.list().remove(0);
+    let at = listed["from"]
+        .as_str()
+        .expect("a time")
+        .trim_end_matches('Z');
+    let undo_in = |zone: &str, at: &str| {
+        let variables = vec![("TZ".to_owned(), zone.to_owned())];
+        let backup = Backup::of(&cluster).at(&backup.place, variables);
+        backup.outcome(
+            "undo",
+            &["--prefix=k", "--at", at, "--endpoints", &backup.endpoints],
+        )
+    };
+    assert_eq!(undo_in("UTC0", at).code(), Some(0));
+    for (zone, offset) in [("IST-5:30", "+05:30"), ("EST5", "-05:00")] {
+        let refused = undo_in(zone, at);
+        assert_eq!(refused.code(), Some(128), "{refused:?}");
+        let choices = format!("\"{at} {offset}\" for local time, or \"{at} UTC\"");
+        assert!(refused.stderr.contains(&choices), "{refused:?}");
+        assert_eq!(undo_in(zone, &format!("{at} UTC")).code(), Some(0));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_skipped_key_fails_the_undo() {
+    let (cluster, client) = one_member().await;
+    put(&client, "k/plain", "v").await;
+    grant(&client, 7, 600).await;
+    attach(&client, "k/leased", 7).await;
+    let (backup, then) = saved(&cluster).await;
+    revoke(&client, 7).await;
+    delete(&client, "k/").await;
+    // The second undo has nothing to put back.
+    for _ in 0..2 {
+        let outcome = undo(&backup, then, &["--prefix=k/", "--yes"]);
+        assert_eq!(outcome.code(), Some(1), "{outcome:?}");
+        assert!(
+            outcome.stderr.contains("1 key(s) were skipped"),
+            "{outcome:?}"
+        );
+        assert_eq!(get(&client, "k/plain").await.as_deref(), Some("v"));
+    }
 }
