@@ -669,12 +669,11 @@ fn restart(disk: &Disk, config: &Config, mut engine: Engine) -> Result<Recovered
     storage.set_hard_state(recovered.hard_state);
     correct_database(config, &engine, &stored, &cluster, progress.term)?;
     let applier = build_applier(config, &engine, member_id, cluster, progress)?;
-    let restored = begins_with_restore(disk, config, &record);
     let found = found(
         identity(cluster_id, member_id),
         &storage,
         &applier,
-        restored,
+        begins_with_restore(disk, config, &record),
     );
     let history = open_history(disk, config, found)?;
     received::discard_others(&mut wal, &snaps, &record, &applier)?;

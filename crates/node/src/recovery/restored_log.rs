@@ -1,7 +1,7 @@
 //! Gives a restored database its own log, and no other one.
 //!
 //! A restore without `--wal-dir` puts the log into the data directory, and leaves the old log in the member's `--wal-dir`. The first
-//! start moves the old log into a subdirectory, copies the new one there, and deletes the original last. After a crash it begins again.
+//! start moves the old log into a subdirectory, copies the new one there, and deletes its source last. After a crash it begins again.
 
 use std::io::ErrorKind;
 use std::ops::ControlFlow;
@@ -22,7 +22,6 @@ use ferrite_wal::fs::{OpenMode, read_all};
 use ferrite_wal::names::{WAL_SUFFIX, wal_name};
 
 use super::error::{StartError, io};
-use super::recover::with_wal_repair;
 use crate::config::Config;
 
 /// Moves the log of a restore that has never run to `--wal-dir`.
@@ -52,13 +51,13 @@ pub fn move_to_wal_dir(disk: &Disk, config: &Config) -> Result<(), StartError> {
         tracing::warn!(path = %kept.display(), "the log in --wal-dir is from before the restore, and was moved aside");
     }
     let name = wal_name(0, LogIndex::ZERO);
-    let (original, temporary) = (from.join(&name), to.join("restored.tmp"));
+    let (source, temporary) = (from.join(&name), to.join("restored.tmp"));
     let copy = || {
         let file = fs.open(&temporary, OpenMode::Create)?;
-        file.write_at(0, &read_all(&**fs, &original)?)?;
+        file.write_at(0, &read_all(&**fs, &source)?)?;
         file.sync()?;
         disk.rename(&temporary, &to.join(&name))?;
-        fs.remove_file(&original)?;
+        fs.remove_file(&source)?;
         fs.sync_dir(&from)
     };
     copy().map_err(io("move the log of the restore to", &to))?;
@@ -158,7 +157,7 @@ pub(super) fn check_origin(
         return Ok(());
     }
     let dir = config.wal_dir();
-    let log = with_wal_repair(disk, &dir, || Wal::read_on(&**disk.fs(), &dir, record))?;
+    let log = Wal::read_on(&**disk.fs(), &dir, record)?;
     let last = log.entries.last().map_or(record.index, |entry| entry.index);
     let log = LogOfRestore {
         has_snapshot: record.index > LogIndex::ZERO,
