@@ -192,7 +192,7 @@ impl ClientStream {
                 self.next - 1
             }
             wanted if self.watchers.contains_key(&wanted) => {
-                let reason = "mvcc: watcher duplicate ID provided on the WatchStream";
+                let reason = "mvcc: duplicate watch ID provided on the WatchStream";
                 return self.refuse(reason.to_owned()).await;
             }
             wanted => wanted,

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
-use ferrite_difftest::{Areas, Fault, Session, Settings};
+use ferrite_difftest::{Areas, Fault, Route, Session, Settings};
 use ferrite_testkit::ServerKind;
 
 /// Sends the same random requests to etcd and to Ferrite, and compares all results.
@@ -29,6 +29,9 @@ struct Cli {
     /// The version of etcd to compare with.
     #[arg(long, value_enum, default_value = "3.7")]
     against: Against,
+    /// How the clients reach Ferrite.
+    #[arg(long, value_enum, default_value = "direct")]
+    route: Route,
     /// The kind of sequences to run.
     #[arg(long, value_enum, default_value = "all")]
     areas: Areas,
@@ -83,6 +86,7 @@ fn main() -> ExitCode {
             Against::V35 => ServerKind::Etcd35,
             Against::V34 => ServerKind::Etcd34,
         },
+        route: cli.route,
         areas: cli.areas,
         shrink: Duration::from_secs(cli.shrink),
         failures: cli.failures,

@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 use crate::answer::Answer;
 use crate::exceptions::{self, Context};
 use crate::fault::Fault;
+use crate::proxy::{self, Route};
 use crate::revision::RevisionAnchors;
 use crate::server::Server;
 use crate::step::{Call, ROOT, Step};
@@ -119,6 +120,7 @@ pub struct Pair {
     /// Watchers that never had to catch up. Only their events are always split into the same responses.
     steady: BTreeSet<(usize, i64)>,
     against: ServerKind,
+    route: Route,
     /// Injects this error into Ferrite's results.
     pub fault: Option<Fault>,
 }
@@ -128,9 +130,11 @@ impl Pair {
     ///
     /// # Panics
     /// If one does not start.
-    pub async fn start(against: ServerKind) -> Self {
-        let (ferrite, etcd) =
-            tokio::join!(Server::start(ServerKind::Ferrite), Server::start(against));
+    pub async fn start(against: ServerKind, route: Route) -> Self {
+        let (ferrite, etcd) = tokio::join!(
+            Server::start(ServerKind::Ferrite, route),
+            Server::start(against, Route::Direct)
+        );
         Self {
             ferrite,
             etcd,
@@ -146,6 +150,7 @@ impl Pair {
             users: false,
             steady: BTreeSet::new(),
             against,
+            route,
             fault: None,
         }
     }
@@ -158,9 +163,16 @@ impl Pair {
     pub async fn run(&mut self, steps: &[Step]) -> Result<(), Box<Difference>> {
         self.bases.start = self.bases.now;
         for (at, step) in steps.iter().enumerate() {
+            let call = step.call.resolve(&self.bases);
+            let Some(call) = (match self.route {
+                Route::Direct => Some(call),
+                Route::Proxy => proxy::comparable(call),
+            }) else {
+                continue;
+            };
             let resolved = Step {
                 client: step.client,
-                call: step.call.resolve(&self.bases),
+                call,
             };
             let (mut ferrite, mut etcd) = self.step(&resolved).await;
             if ferrite == etcd
@@ -317,6 +329,10 @@ impl Pair {
     pub(crate) fn settle(&mut self, call: &Call, ferrite: &mut Answer, etcd: &mut Answer) {
         if let Some(fault) = self.fault {
             fault.apply(call, ferrite);
+        }
+        if self.route == Route::Proxy {
+            proxy::ignore_header_of_refusal(ferrite);
+            proxy::ignore_header_of_refusal(etcd);
         }
         let context = Context {
             call,

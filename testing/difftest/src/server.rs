@@ -8,6 +8,7 @@ use ferrite_client::{Client, Config, pb};
 use ferrite_proto::v3electionpb::LeaderKey;
 use ferrite_testkit::{Cluster, ServerKind};
 
+use crate::proxy::{Proxy, Route};
 use crate::step::{CLIENTS, ROOT, ROOT_PASSWORD};
 use crate::streams::WatchStream;
 
@@ -26,6 +27,8 @@ const TICK_MS: u64 = 20;
 #[derive(Debug)]
 pub(crate) struct Server {
     pub kind: ServerKind,
+    /// Ends before the cluster, whose directory has its log.
+    _proxy: Option<Proxy>,
     cluster: Cluster,
     pub clients: Vec<Client>,
     /// The last token that each client received.
@@ -40,7 +43,7 @@ impl Server {
     ///
     /// # Panics
     /// If it does not start.
-    pub async fn start(kind: ServerKind) -> Self {
+    pub async fn start(kind: ServerKind, route: Route) -> Self {
         let limit = format!("--max-request-bytes={REQUEST_BYTES_MAX}");
         let cluster = Cluster::builder()
             .kinds(&[kind])
@@ -53,9 +56,15 @@ impl Server {
             .election_ms(TICK_MS * 10)
             .start()
             .await;
+        let proxy = match route {
+            Route::Direct => None,
+            Route::Proxy => Some(Proxy::start(cluster.member(0)).await),
+        };
+        let endpoint =
+            (proxy.as_ref()).map_or(cluster.member(0).endpoint(), |proxy| &proxy.address);
         let clients = (0..CLIENTS)
             .map(|_| {
-                let mut config = Config::new([cluster.member(0).endpoint()]);
+                let mut config = Config::new([endpoint]);
                 config.call_timeout = Some(CALL);
                 config.max_send_bytes = SEND_BYTES_MAX;
                 // With a configured token, the client does not fetch a new one after an error. So each error is
@@ -68,6 +77,7 @@ impl Server {
             .collect();
         let side = Self {
             kind,
+            _proxy: proxy,
             cluster,
             clients,
             tokens: vec![None; CLIENTS],

@@ -12,6 +12,7 @@ use ferrite_testkit::ServerKind;
 use crate::fault::Fault;
 use crate::generate::{Areas, generate};
 use crate::pair::{Difference, Pair};
+use crate::proxy::Route;
 use crate::shrink::shrink;
 use crate::step::Step;
 
@@ -34,6 +35,8 @@ pub struct Settings {
     pub until: Option<Duration>,
     /// The version of etcd to compare with.
     pub against: ServerKind,
+    /// How the clients reach Ferrite.
+    pub route: Route,
     /// The kind of sequences.
     pub areas: Areas,
     /// Time limit for reducing a failing sequence; zero disables it.
@@ -219,7 +222,7 @@ impl Session {
     }
 
     async fn pair(&self) -> Pair {
-        let mut pair = Pair::start(self.settings.against).await;
+        let mut pair = Pair::start(self.settings.against, self.settings.route).await;
         pair.fault = self.settings.fault;
         pair
     }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use ferrite_difftest::{Areas, Call, Fault, Pair, Session, Settings, generate};
+use ferrite_difftest::{Areas, Call, Fault, Pair, Route, Session, Settings, generate};
 use ferrite_testkit::ServerKind;
 
 /// Number of sequences. It does not depend on the speed of the machine.
@@ -28,6 +28,7 @@ fn settings(seed: u64, sequences: u64) -> Settings {
         sequences,
         until: Some(WITHIN),
         against: ServerKind::Etcd,
+        route: Route::Direct,
         areas: Areas::All,
         shrink: Duration::from_secs(40),
         failures: 5,
@@ -39,15 +40,29 @@ fn settings(seed: u64, sequences: u64) -> Settings {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn random_requests_get_the_same_responses_as_from_etcd() {
+    compare(Route::Direct, SEQUENCES);
+}
+
+#[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+fn random_requests_get_the_same_responses_through_the_proxy() {
+    compare(Route::Proxy, SEQUENCES / 2);
+}
+
+fn compare(route: Route, sequences: u64) {
     let seed = (number("FERRITE_SEED").or(number("FERRITE_FIRST_SEED"))).unwrap_or(1);
-    let wanted = number("FERRITE_SEQUENCES").unwrap_or(SEQUENCES);
-    let session = Session::new(settings(seed, wanted));
+    let wanted = number("FERRITE_SEQUENCES").unwrap_or(sequences);
+    let session = Session::new(Settings {
+        route,
+        ..settings(seed, wanted)
+    });
     let summary = session.run(|failure| eprintln!("seed {seed}, {failure}\n"));
     let failed: Vec<u64> = summary.failures.iter().map(|one| one.sequence).collect();
     assert!(
         failed.is_empty(),
         "sequences {failed:?} are answered differently; again with: \
-         cargo run -p ferrite-difftest -- --seed {seed} --sequences {}",
+         cargo run -p ferrite-difftest -- --seed {seed} --route {} --sequences {}",
+        format!("{route:?}").to_lowercase(),
         failed.iter().max().map_or(1, |last| last + 1)
     );
     assert_eq!(
@@ -66,7 +81,7 @@ const UNSEEN_MAX: u64 = 300;
 #[tokio::test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 async fn an_injected_error_in_any_response_type_is_detected() {
-    let mut pair = Pair::start(ServerKind::Etcd).await;
+    let mut pair = Pair::start(ServerKind::Etcd, Route::Direct).await;
     pair.timeout = Duration::from_secs(2);
     let mut sequence = 0;
     for fault in Fault::ALL {
