@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use ferrite_datadir::fault_marker::Marker;
 use ferrite_datadir::volume::Volume;
@@ -55,11 +55,8 @@ impl Node {
         on_fatal: OnFatal,
     ) -> Result<(Node, mpsc::UnboundedReceiver<Event>), StartError> {
         let now = Instant::now();
-        let unix_ms = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .map_or(0, |since| {
-                u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-            });
+        let since_epoch = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let unix_ms = u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX);
         let (member_id, cluster_id) = (recovered.member_id, recovered.cluster_id);
         let (restarted, remotes) = (recovered.restarted, recovered.remotes.clone());
         let nonce = startup_nonce(unix_ms);

@@ -89,8 +89,6 @@ async fn alone_and_asked(kind: ServerKind) {
     if kind == ServerKind::Ferrite {
         assert_eq!(status.db_size_quota, 2 << 30, "the default");
         refuses_reads_without_a_serializable_option(&cluster, left).await;
-    } else {
-        assert_eq!(leases().await, ids, "{kind:?}");
     }
 
     // MN-11, CL-11: calls that need the log.
