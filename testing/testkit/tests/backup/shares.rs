@@ -149,7 +149,8 @@ async fn no_failed_system_call_makes_a_restore_return_less() {
     let (backup, _) = in_folder(&cluster, &old_backup(&cluster, &client).await);
     // The state would show that a revision is missing.
     fs::remove_dir_all(backup.folder().join("state-files")).expect("a deletion");
-    let whole = try_restore(&backup, &[]).0.stdout;
+    let bump = "--bump-revision=1000";
+    let whole = try_restore(&backup, &[bump]).0.stdout;
     let [full, changes] =
         ["full-", "changes-"].map(|part| backup.files(part).pop().expect("a file"));
     let mut failed = 0;
@@ -163,7 +164,7 @@ async fn no_failed_system_call_makes_a_restore_return_less() {
             for when in 1.. {
                 let data_dir = tempfile::tempdir().expect("a folder");
                 let flag = format!("--data-dir={}", data_dir.path().display());
-                let arguments = ["backup", "restore", &backup.place, &flag];
+                let arguments = ["backup", "restore", &backup.place, &flag, bump];
                 let Some(outcome) = with_error(&backup, path, calls, &when.to_string(), &arguments)
                 else {
                     break;
