@@ -400,10 +400,12 @@ impl Pair {
     async fn cancel(&mut self, stream: usize, watch_id: i64) -> (Answer, Answer) {
         self.asked += 1;
         let of_stream = |watcher: &Watcher| watcher.stream == stream && watcher.id == watch_id;
+        // Events may still be on their way to the proxy.
+        let may_lag = |watcher: &Watcher| !watcher.synced || self.route == Route::Proxy;
         if self
             .watchers
             .iter()
-            .any(|watcher| of_stream(watcher) && !watcher.synced)
+            .any(|watcher| of_stream(watcher) && may_lag(watcher))
         {
             let heard = self.sync().await;
             if heard.0 != heard.1 {
@@ -530,7 +532,11 @@ impl Pair {
             for stream in self.created.keys() {
                 let steady = |watcher| self.steady.contains(&(*stream, watcher));
                 let mut ferrite_response = self.ferrite.streams[stream].heard(steady);
-                let etcd_response = self.etcd.streams[stream].heard(steady);
+                let mut etcd_response = self.etcd.streams[stream].heard(steady);
+                if self.route == Route::Proxy {
+                    proxy::level_output(&mut ferrite_response);
+                    proxy::level_output(&mut etcd_response);
+                }
                 if let Some(fault) = self.fault {
                     fault.apply_heard(&mut ferrite_response);
                 }

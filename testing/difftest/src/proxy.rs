@@ -3,7 +3,9 @@
 use ferrite_testkit::{Member, Ports, TestProcess};
 
 use crate::answer::Answer;
+use crate::exceptions::WatchOutput;
 use crate::step::Call;
+use crate::streams::WatchItem;
 
 /// How the clients reach Ferrite's member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -56,11 +58,6 @@ pub(crate) fn comparable(call: Call) -> Option<Call> {
             request.serializable = false;
             Some(Call::Range(request))
         }
-        // The proxy sends no fragments.
-        Call::Watch { stream, mut create } => {
-            create.fragment = false;
-            Some(Call::Watch { stream, create })
-        }
         call => Some(call),
     }
 }
@@ -71,5 +68,18 @@ pub(crate) fn ignore_header_of_refusal(answer: &mut Answer) {
         && response.canceled
     {
         response.header = None;
+    }
+}
+
+/// Removes what a shared watch changes in the output of its watchers. Their events are divided into responses as those of that watch
+/// are, without fragments. A cancellation has the header of the watcher's last response.
+pub(crate) fn level_output(output: &mut WatchOutput) {
+    for heard in output.values_mut() {
+        heard.retain(|item| !matches!(item, WatchItem::End { .. }));
+        for item in heard {
+            if let WatchItem::Canceled(response) = item {
+                response.header = None;
+            }
+        }
     }
 }
