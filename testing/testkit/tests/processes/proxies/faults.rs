@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use tonic::{Code, Request};
 
 use super::grpc_proxy::{Proxy, read, serializable};
+use crate::limits::fairness::sample;
 use crate::security::auth::{CHEAP, add_user, grant_role, login, switch_on};
 use crate::support::wire::{END_STREAM, HEADERS, Wire, call, message};
 use crate::{beside_others, put};
@@ -213,7 +214,9 @@ async fn the_timeouts_of_one_client_fail_no_call_of_another() {
     lock(1).await.expect("the lock");
     let timeouts = async {
         let hasty = client_with_timeout(&proxy.address, Duration::from_secs(1));
-        for _ in 0..5 {
+        // On a busy machine, some reads time out before the proxy has sent them.
+        for round in 1.. {
+            assert!(round < 100, "too few reads reach the member");
             // Each response reaches the proxy after its call has timed out.
             let closed = gate.lock().await;
             let mut reads = JoinSet::new();
@@ -230,6 +233,10 @@ async fn the_timeouts_of_one_client_fail_no_call_of_another() {
             );
             drop(closed);
             put(&patient, "other", "v").await;
+            // The library's default limit is 1,024. It does not count 50 in each round, whose streams it still remembers.
+            if sample(&cluster, 0, "etcd_mvcc_range_total").await > f64::from(1_500 + 50 * round) {
+                break;
+            }
         }
         calls::revoke(&patient, 1).await;
     };
