@@ -231,6 +231,8 @@ async fn the_timeouts_of_one_client_fail_no_call_of_another() {
                     .into_iter()
                     .all(|timed_out| timed_out)
             );
+            // The proxy's deadlines are later than the client's.
+            tokio::time::sleep(Duration::from_secs(1)).await;
             drop(closed);
             put(&patient, "other", "v").await;
             // The library's default limit is 1,024. It does not count 50 in each round, whose streams it still remembers.
