@@ -213,8 +213,8 @@ impl Lineage {
         }
     }
 
-    /// A descendant contradicts no sample. It also has an unchanged sample, or else every sampled key: a cluster that starts
-    /// empty can create its first key at the same revision again.
+    /// A descendant contradicts no sample. It also has every sampled key, or else half of them with one unchanged: a cluster
+    /// that starts empty can write its first keys at the same revisions again.
     fn judge(&self, evidence: &Evidence) -> Option<Divergence> {
         if evidence.revision < self.revision {
             return Some(Divergence::Behind {
@@ -228,9 +228,11 @@ impl Lineage {
                 return Some(Divergence::OtherChanges(sample.modified));
             }
         }
-        let has_everything = !evidence.findings.contains(&Finding::Absent)
-            && evidence.auth_revision >= self.auth_revision;
-        let descends = has_everything || evidence.findings.contains(&Finding::Same);
+        let findings = &evidence.findings;
+        let absent = findings.iter().filter(|it| **it == Finding::Absent).count();
+        let has_everything = absent == 0 && evidence.auth_revision >= self.auth_revision;
+        let descends =
+            has_everything || (absent <= findings.len() / 2 && findings.contains(&Finding::Same));
         (!descends).then_some(Divergence::Unproved)
     }
 }
@@ -325,13 +327,14 @@ mod tests {
     }
 
     #[test]
-    fn a_lasting_key_stays_a_sample_among_many_changes() {
-        let (lasting, mut earlier) = (put("config", "1", 2, 2), Lineage::default());
-        earlier.change(&lasting, true);
-        for revision in 3..1000 {
-            earlier.change(&put(&revision.to_string(), "", revision, revision), true);
-        }
+    fn lasting_keys_prove_a_descent_and_a_repeated_first_key_does_not() {
+        let key = |revision: i64| put(&revision.to_string(), "", revision, revision);
+        let mut earlier = Lineage::default();
+        (2..1000).for_each(|revision| earlier.change(&key(revision), true));
         assert_eq!(earlier.samples.len(), SAMPLES_MAX);
-        assert_eq!(judged(&earlier, &[lasting], 2000, 2000), None);
+        let lasting = Vec::from_iter((2..).take(OLDEST_SAMPLES).map(key));
+        assert_eq!(judged(&earlier, &lasting, 2000, 2000), None);
+        let repeated = judged(&earlier, &lasting[..1], 2000, 2000);
+        assert_eq!(repeated, Some(Divergence::Unproved));
     }
 }
