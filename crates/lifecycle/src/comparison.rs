@@ -6,6 +6,7 @@
 //! tell which one.
 //!
 //! 1. Only a hash of exactly the requested revisions counts. Silence, an error and an answer of etcd count for neither side.
+//!    A member that provably cannot have those revisions takes [`NO_SUCH_DATA`] as its own hash.
 //! 2. The majority is that of all voters with data, whether they answer or not. It has at least two members, because one hash
 //!    against another decides nothing. So at most a minority stops serving.
 //! 3. A copy repeats the faults of its source, and must not help that source to a majority. So learners outvote no member.
@@ -26,6 +27,9 @@ const INTERVAL_MIN: Duration = Duration::from_secs(60);
 /// The interval is at least this multiple of the time that one hash takes. Each of five members computes five hashes in an
 /// interval, which then takes 1% of a processor.
 const INTERVAL_PER_WORK: u32 = 500;
+
+/// The hash of a member for revisions that the same entries have given only to the others.
+pub const NO_SUCH_DATA: u64 = u64::MAX;
 
 /// The revisions that a hash covers: the keys at `from`, and the changes up to `to`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,18 +111,28 @@ impl Round {
         self.missing() == 0 && self.hashes().all(|it| it.1 == self.own)
     }
 
-    /// The part of `span` to compare instead, if the others have answered only that they lack revisions. A member whose revision is
-    /// wrong would otherwise never be compared.
-    pub fn narrowed(&self, span: Span) -> Option<Span> {
-        let narrow = |span: Span, answer: &Answer| match answer {
-            Answer::Has(has) => Span {
-                from: span.from.max(has.from),
-                to: span.to.min(has.to),
-            },
-            _ => span,
+    /// The span to compare instead of `span`, if the others have answered only that they lack revisions. A member whose revision is
+    /// wrong would otherwise never be compared. It is the part that all have, or else what the others have in common.
+    pub fn next_span(&self, span: Span) -> Option<Span> {
+        let common = |one: Span, other: Span| Span {
+            from: one.from.max(other.from),
+            to: one.to.min(other.to),
         };
-        let common = self.answers.values().fold(span, narrow);
-        (self.hashes().count() == 0 && common != span && common.from <= common.to).then_some(common)
+        let others = self.other_spans().reduce(common)?;
+        let mut choices = [common(others, span), others].into_iter();
+        (choices.find(|it| it.from <= it.to)).filter(|it| *it != span && self.hashes().count() == 0)
+    }
+
+    /// Whether all members that have stated their revisions end before `span`, although they have applied the same entries.
+    pub fn is_beyond_others(&self, span: Span) -> bool {
+        self.other_spans().all(|has| has.to < span.from)
+    }
+
+    fn other_spans(&self) -> impl Iterator<Item = Span> {
+        self.answers.values().filter_map(|answer| match answer {
+            Answer::Has(has) => Some(*has),
+            _ => None,
+        })
     }
 
     fn majority(&self) -> usize {

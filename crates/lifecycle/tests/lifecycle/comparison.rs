@@ -88,11 +88,19 @@ fn silence_ends_no_difference() {
 
 #[test]
 fn a_span_is_narrowed_only_if_no_member_has_hashed_it() {
-    let narrowed = |others, from, to| round(others).narrowed(Span { from, to });
+    let narrowed = |others, from, to| round(others).next_span(Span { from, to });
     assert_eq!(narrowed("<-", 0, 9), Some(Span { from: 3, to: 7 }));
     assert_eq!(narrowed("<b", 0, 9), None);
     assert_eq!(narrowed("--", 0, 9), None);
-    assert_eq!(narrowed("<<", 8, 9), None);
+}
+
+#[test]
+fn a_member_without_a_common_revision_compares_those_of_the_others() {
+    for (from, to, is_beyond) in [(0, 2, false), (8, 9, true)] {
+        let (round, span) = (round("<<"), Span { from, to });
+        assert_eq!(round.next_span(span), Some(Span { from: 3, to: 7 }));
+        assert_eq!(round.is_beyond_others(span), is_beyond);
+    }
 }
 
 #[test]

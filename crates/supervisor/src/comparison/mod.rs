@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use ferrite_lifecycle::comparison::{Answer, Round, Schedule, Span, Verdict};
+use ferrite_lifecycle::comparison::{Answer, NO_SUCH_DATA, Round, Schedule, Span, Verdict};
 use ferrite_lifecycle::history::EMPTY_REVISION;
 use ferrite_lifecycle::succession::real_urls;
 use ferrite_lifecycle::{Backoff, Topic};
@@ -93,14 +93,18 @@ impl Comparer {
     /// Returns `None` if this member could not compute its own hash.
     async fn compare(&mut self) -> Option<Round> {
         let span = hasher::span_of(self.node.store());
-        let round = self.compare_span(span).await?;
-        match round.narrowed(span) {
-            Some(span) => self.compare_span(span).await,
-            None => Some(round),
-        }
+        let round = self.compare_span(span, false).await?;
+        let Some(next) = round.next_span(span) else {
+            return Some(round);
+        };
+        // The others have applied only committed entries. After this read, this member has applied them too.
+        self.node.linearizable().await.ok()?;
+        let lacks_span =
+            round.is_beyond_others(span) || self.node.store().current_revision() < next.to;
+        self.compare_span(next, lacks_span).await
     }
 
-    async fn compare_span(&mut self, span: Span) -> Option<Round> {
+    async fn compare_span(&mut self, span: Span, lacks_span: bool) -> Option<Round> {
         let (supervisor, node) = (self.supervisor.clone(), self.node.clone());
         let (cluster, own_id) = (node.published().cluster(), node.member_id());
         let is_urgent = node.status().is_outvoted()
@@ -109,7 +113,7 @@ impl Comparer {
                 .as_ref()
                 .is_some_and(|it| !it.is_closed());
         let mut round = Round {
-            own: 0,
+            own: if lacks_span { NO_SUCH_DATA } else { 0 },
             is_voter: cluster.voters().any(|it| it.id == own_id),
             answers: BTreeMap::new(),
         };
@@ -119,7 +123,7 @@ impl Comparer {
             .filter(|it| it.id != own_id && !it.is_witness())
         {
             let (member_id, mut answer) = (member.id, Answer::Silent);
-            if span.to <= EMPTY_REVISION {
+            if span.to <= EMPTY_REVISION && !lacks_span {
                 // Before the first write, the hash of every member is that of nothing.
                 answer = Answer::Hashed {
                     hash: 0,
@@ -143,7 +147,7 @@ impl Comparer {
             self.release_start();
         }
         let hasher = &supervisor.signals().hasher;
-        if !asked.is_empty() {
+        if !asked.is_empty() && !lacks_span {
             let own = hasher.hash(&node, self.epoch, span, is_urgent).await.ok()?;
             (round.own, self.work) = (own.hash, own.work);
         }

@@ -193,6 +193,37 @@ async fn two_members_beside_a_witness_only_raise_the_alert() {
 
 /// etcd 3.5.0 to 3.5.2 can lose a write or apply it twice, which shifts all later revisions of that member.
 #[tokio::test]
+async fn a_member_that_has_not_reached_the_compaction_of_the_others_is_repaired() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().members(3).start().await;
+    stop_and_alter(&cluster).await;
+    for member in cluster.members() {
+        member.start_once_with(&["--corrupt-check-time=0".into()]);
+    }
+    for member in cluster.members() {
+        member.ready(WAIT_TIMEOUT).await;
+    }
+    // Member 0 skips these writes, and refuses the compaction.
+    let (client, holds) = (cluster.client(1), requests::value_equals("account", GOOD));
+    let write = requests::txn_if(vec![holds], vec![requests::put_op("paid", "1")]);
+    for _ in 0..2 {
+        assert!(
+            ferrite_testkit::calls::txn(&client, write.clone())
+                .await
+                .succeeded
+        );
+    }
+    compact(&client, 4).await;
+    for member in cluster.members() {
+        member.terminate().await;
+    }
+
+    cluster.members().iter().for_each(Member::start);
+    assert_eq!(first_answer(cluster.member(0)).await, GOOD);
+    assert_eq!(get(&cluster.client(0), "paid").await.as_deref(), Some("1"));
+}
+
+#[tokio::test]
 async fn a_member_with_a_wrong_revision_takes_that_of_the_majority() {
     let _shared = beside_others().await;
     let cluster = Cluster::builder().members(3).start().await;
