@@ -31,19 +31,23 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const CHECK_PAUSE: Duration = Duration::from_millis(500);
 
 /// Receives SIGINT and SIGTERM from the time of its creation.
-pub struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
-}
+pub struct Signals(Vec<(process::Signal, Signal)>);
 
 impl Signals {
     /// Installs the signal handlers.
     pub fn new() -> Result<Self, Failure> {
-        let failure = |e: std::io::Error| Failure::new(exit::ERROR, e.to_string());
-        Ok(Self {
-            interrupt: signal(SignalKind::interrupt()).map_err(failure)?,
-            terminate: signal(SignalKind::terminate()).map_err(failure)?,
-        })
+        let mut signals = Self(Vec::new());
+        signals.add(process::Signal::INT)?;
+        signals.add(process::Signal::TERM)?;
+        Ok(signals)
+    }
+
+    /// Receives this signal too.
+    pub fn add(&mut self, kind: process::Signal) -> Result<(), Failure> {
+        let stream = signal(SignalKind::from_raw(kind.as_raw()))
+            .map_err(|error| Failure::new(exit::ERROR, error.to_string()))?;
+        self.0.push((kind, stream));
+        Ok(())
     }
 
     /// Waits for the next signal.
@@ -53,10 +57,12 @@ impl Signals {
 
     /// Waits for the next signal, and returns which it is.
     pub async fn receive(&mut self) -> process::Signal {
-        tokio::select! {
-            _ = self.interrupt.recv() => process::Signal::INT,
-            _ = self.terminate.recv() => process::Signal::TERM,
-        }
+        std::future::poll_fn(|context| {
+            let arrived = (self.0.iter_mut())
+                .find_map(|(kind, stream)| stream.poll_recv(context).is_ready().then_some(*kind));
+            arrived.map_or(std::task::Poll::Pending, std::task::Poll::Ready)
+        })
+        .await
     }
 }
 

@@ -13,6 +13,7 @@ mod macos;
 #[cfg(target_os = "linux")]
 mod page_cache;
 pub mod reads;
+pub mod signals;
 pub mod stdio;
 
 #[cfg(target_os = "linux")]

@@ -20,6 +20,7 @@ const UNSAFE: &[&str] = &[
     "crates/os/src/linux.rs",
     "crates/os/src/macos.rs",
     "crates/os/src/page_cache.rs",
+    "crates/os/src/signals.rs",
     "crates/os/src/stdio.rs",
     "testing/bench/preload/frozen_clock.rs",
 ];

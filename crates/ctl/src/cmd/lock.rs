@@ -28,6 +28,11 @@ pub async fn run(call: &Invocation) -> Result<(), Failure> {
     let client = session.client_without_timeout().await?;
     let held = LeaseSession::start(&client, session.values.int("ttl")).await?;
     let mut signals = Signals::new()?;
+    for signal in [Signal::HUP, Signal::QUIT] {
+        if !command.is_empty() && !ferrite_os::signals::is_ignored(signal.as_raw()) {
+            signals.add(signal)?;
+        }
+    }
     let mut entry = held.queue_entry(name);
     let acquired = tokio::select! {
         acquired = acquire(&mut entry) => acquired,

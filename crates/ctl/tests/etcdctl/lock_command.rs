@@ -67,6 +67,35 @@ fn a_signal_reaches_the_command_and_the_lock_is_held_until_it_ends() {
 }
 
 #[test]
+fn a_hangup_ends_the_whole_command_unless_it_is_ignored() {
+    let cluster = cluster_of(ServerKind::Ferrite, 1, &[]);
+    let (endpoint, program) = (cluster.member(0).address(), ferrite_etcdctl());
+    for (disposition, ended_by) in [("-", "hangup"), ("", "terminated")] {
+        let start = format!("trap '{disposition}' HUP; exec \"$0\" \"$@\" 2>&1");
+        let shell = ["-c", &start, program.to_str().unwrap()];
+        let lock = [
+            "--endpoints",
+            endpoint,
+            "lock",
+            "l",
+            "--",
+            "sh",
+            "-c",
+            NESTED,
+        ];
+        let mut lock = Running::start(Path::new("sh"), &[&shell[..], &lock].concat());
+        let worker = lock.line();
+        lock.signal(rustix::process::Signal::HUP.as_raw());
+        if disposition.is_empty() {
+            lock.signal(SIGTERM);
+        }
+        while lock.line() != format!("Error: signal: {ended_by}") {}
+        assert_eq!(lock.end(), Some(255));
+        assert!(!is_running(&worker) && queue(endpoint, &[]).is_empty());
+    }
+}
+
+#[test]
 fn a_lost_lock_stops_the_command_and_is_an_error() {
     let cluster = cluster_of(ServerKind::Ferrite, 1, &[]);
     let endpoint = cluster.member(0).address();
