@@ -171,7 +171,6 @@ impl Node {
             return;
         };
         self.0.links.leases.stop();
-        self.0.free_space.stop();
         self.0.transport.stop();
         self.0.links.raft.close();
         let mut panicked = threads.raft.join().is_err();

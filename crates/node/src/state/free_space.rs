@@ -83,6 +83,13 @@ impl FreeSpace {
         }
     }
 
+    /// Returns when a write waits for space.
+    pub async fn until_full(&self) {
+        while self.fullness() != Fullness::Full {
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
     /// Returns `run` with the change that its writes wait for space. It must be the body of a thread.
     pub(crate) fn waiting_in(
         self: &Arc<Self>,
@@ -112,7 +119,7 @@ impl FreeSpace {
     }
 
     /// Lets the writes fail that find no space. The member then ends as after a kill.
-    pub(crate) fn stop(&self) {
+    pub fn stop(&self) {
         self.is_stopping.store(true, Relaxed);
     }
 }

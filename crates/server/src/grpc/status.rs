@@ -136,7 +136,15 @@ pub fn no_space() -> Status {
 pub fn full_disk() -> Status {
     Status::new(
         Code::ResourceExhausted,
-        "etcdserver: the disk is almost full; delete keys, compact and defragment, or free space on the disk",
+        "etcdserver: the disk is almost full; free space on it, or enlarge it",
+    )
+}
+
+/// A snapshot would lack the writes that do not fit into the database file.
+pub fn no_space_for_snapshot() -> Status {
+    Status::new(
+        Code::FailedPrecondition,
+        "etcdserver: the disk is full, so the database file lacks the last writes; use another member, or stop this one and copy its data directory",
     )
 }
 

@@ -350,6 +350,8 @@ async fn stop_member(
     // Open watch streams would delay the end of their connections.
     node.watch_hub().close();
     finish_writes(node, &frontend.services.unfinished).await;
+    // An open call may wait for a commit that has no space.
+    node.free_space().stop();
     let stopping = node.clone();
     let stopped = tokio::task::spawn_blocking(move || {
         servers.into_iter().flatten().for_each(ClientServer::stop);

@@ -233,9 +233,12 @@ impl Maintenance for MaintenanceService {
                 return Err(ferrite_node::Error::Stopped.to_string());
             }
             node.engine().view().map_err(|error| error.to_string())
-        })
-        .await?
-        .map_err(|error| Status::internal(format!("etcdserver: {error}")))?;
+        });
+        let view = tokio::select! {
+            biased;
+            () = self.member.node.free_space().until_full() => return Err(status::no_space_for_snapshot()),
+            view = view => view?.map_err(|error| Status::internal(format!("etcdserver: {error}")))?,
+        };
         let (sender, receiver) = tokio::sync::mpsc::channel(SNAPSHOT_CHUNKS_MAX);
         let (node, started) = (self.member.node.clone(), Instant::now());
         tokio::task::spawn_blocking(move || {

@@ -140,6 +140,33 @@ async fn a_leader_with_a_full_disk_stops_no_write_and_goes_on_when_there_is_room
 
 #[tokio::test]
 #[ignore = "needs root"]
+async fn a_commit_without_space_holds_up_neither_a_snapshot_nor_the_stop() {
+    let _turn = beside_others().await;
+    let flags = ["--backend-batch-interval=1h"];
+    let cluster = Cluster::builder().extra_args(&flags).build();
+    let member = cluster.member(0);
+    let _disk = small_disk(member.data_dir(), "48m");
+    cluster.start_all().await;
+    let (client, value) = (cluster.client(0), "v".repeat(1_000_000));
+    // The commit of these values needs more than the reserve.
+    for key in 0..8 {
+        put(&client, &key.to_string(), &value).await;
+    }
+    fill(member.data_dir());
+    let request = ferrite_testkit::pb::SnapshotRequest {};
+    let refused = client.maintenance().snapshot(request).await;
+    let refused = refused.expect_err("the file lacks writes");
+    assert!(refused.message().contains("the disk is full"), "{refused}");
+    assert_eq!(member.terminate().await.code(), Some(1));
+
+    free(member.data_dir());
+    member.start();
+    member.ready(WAIT_TIMEOUT).await;
+    assert_eq!(get(&client, "7").await, Some(value));
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
 async fn a_start_waits_for_space() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().build();
