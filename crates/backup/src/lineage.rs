@@ -18,15 +18,14 @@ use crate::temporary;
 
 /// Maximum number of samples. They take about 500 bytes in each write of the state.
 const SAMPLES_MAX: usize = 16;
-/// Number of samples that a newer key does not displace. Keys that have lasted long are likely to outlast a compaction.
-const OLDEST_SAMPLES: usize = SAMPLES_MAX / 2;
 
 /// A state of a cluster, as far as a later state must agree with it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage {
     revision: i64,
     auth_revision: u64,
-    /// Keys without a lease, in the order of their last change.
+    /// Keys without a lease, in the order of their last change: the newest, and those with the lowest checksums of their names.
+    /// So the samples are spread evenly over old and new keys.
     samples: Vec<Sample>,
 }
 
@@ -186,7 +185,8 @@ impl Lineage {
         self.samples.retain(|old| old.key != key);
         self.samples.extend(sample);
         if self.samples.len() > SAMPLES_MAX {
-            self.samples.remove(OLDEST_SAMPLES);
+            let highest = self.samples[..SAMPLES_MAX].iter().map(|it| it.key).max();
+            self.samples.retain(|it| Some(it.key) != highest);
         }
     }
 
@@ -327,14 +327,15 @@ mod tests {
     }
 
     #[test]
-    fn lasting_keys_prove_a_descent_and_a_repeated_first_key_does_not() {
-        let key = |revision: i64| put(&revision.to_string(), "", revision, revision);
+    fn a_database_descends_if_most_keys_remain() {
+        let names = [("first", 8), ("config", 120), ("job", 20)].into_iter();
+        let names = names.flat_map(|(name, count)| (0..count).map(move |n| format!("{name}/{n}")));
+        let keys = Vec::from_iter(names.zip(2..).map(|(key, at)| put(&key, "", at, at)));
         let mut earlier = Lineage::default();
-        (2..1000).for_each(|revision| earlier.change(&key(revision), true));
+        keys.iter().for_each(|kv| earlier.change(kv, true));
         assert_eq!(earlier.samples.len(), SAMPLES_MAX);
-        let lasting = Vec::from_iter((2..).take(OLDEST_SAMPLES).map(key));
-        assert_eq!(judged(&earlier, &lasting, 2000, 2000), None);
-        let repeated = judged(&earlier, &lasting[..1], 2000, 2000);
-        assert_eq!(repeated, Some(Divergence::Unproved));
+        assert_eq!(judged(&earlier, &keys[1..128], 2000, 2000), None);
+        let first_keys_again = judged(&earlier, &keys[..8], 2000, 2000);
+        assert_eq!(first_keys_again, Some(Divergence::Unproved));
     }
 }
