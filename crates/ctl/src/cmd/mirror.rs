@@ -203,14 +203,22 @@ impl Mirror {
         if let Some(objection) = objection {
             return Err(Failure::new(exit::ERROR, objection));
         }
-        let (mut batch, mut next, mut count) = (Vec::new(), Some(first), 0_u64);
-        while let Some(key) = next {
-            batch.push(delete(key));
-            count += 1;
-            next = surplus.next().await?;
-            if batch.len() == plan.ops_max || next.is_none() {
-                self.write(std::mem::take(&mut batch)).await?;
-            }
+        let mut lacking = vec![first];
+        while let Some(key) = surplus.next().await? {
+            lacking.push(key);
+        }
+        let (count, all) = (lacking.len() as u64, surplus.destination.count);
+        // A source that has lost its data must not take the mirror with it.
+        if count > all / 2 {
+            let text = format!(
+                "--prune would delete {count} of {} at the destination, so the source may have lost its data; if you mean that, use etcdctl del there",
+                keys(all)
+            );
+            return Err(Failure::new(exit::ERROR, text));
+        }
+        for batch in lacking.chunks(plan.ops_max) {
+            self.write(batch.iter().cloned().map(delete).collect())
+                .await?;
         }
         console::err(&format!("Deleted {} that the source lacks", keys(count)));
         Ok(revision)

@@ -222,6 +222,9 @@ fn keys_that_the_source_lacks_are_deleted_or_kept_only_on_request() {
         mistyped.contains("would empty the destination"),
         "{mistyped}"
     );
+    put(from, &["put", "c/heartbeat", "1"]);
+    let wiped = refused(&["--prune", "--prefix=c/"]).1;
+    assert!(wiped.contains("would delete 2 of 2 keys"), "{wiped}");
     assert_eq!(keys(to), before);
     let into_itself = ctl_at(
         from,

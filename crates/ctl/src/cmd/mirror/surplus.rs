@@ -13,6 +13,8 @@ pub struct Keys<'a> {
     prefix_len: usize,
     /// The header of the first page.
     pub header: pb::ResponseHeader,
+    /// The number of keys when the first page was read.
+    pub count: u64,
     page: VecDeque<Bytes>,
     /// The request for the next page; `None` after the last.
     next_page: Option<pb::RangeRequest>,
@@ -26,6 +28,7 @@ impl<'a> Keys<'a> {
             client,
             prefix_len: prefix.len(),
             header: pb::ResponseHeader::default(),
+            count: 0,
             page: VecDeque::new(),
             next_page: None,
         };
@@ -36,7 +39,7 @@ impl<'a> Keys<'a> {
             keys_only: true,
             ..Default::default()
         };
-        keys.header = keys.read(request).await?;
+        (keys.header, keys.count) = keys.read(request).await?;
         Ok(keys)
     }
 
@@ -53,7 +56,10 @@ impl<'a> Keys<'a> {
         self.page.is_empty() && self.next_page.is_none()
     }
 
-    async fn read(&mut self, request: pb::RangeRequest) -> Result<pb::ResponseHeader, Status> {
+    async fn read(
+        &mut self,
+        request: pb::RangeRequest,
+    ) -> Result<(pb::ResponseHeader, u64), Status> {
         let response = self.client.kv().range(request.clone()).await?.into_inner();
         self.page = response.kvs.into_iter().map(|pair| pair.key).collect();
         self.next_page =
@@ -61,7 +67,10 @@ impl<'a> Keys<'a> {
                 key: [&last[..], b"\0"].concat().into(),
                 ..request
             });
-        Ok(response.header.unwrap_or_default())
+        Ok((
+            response.header.unwrap_or_default(),
+            response.count.unsigned_abs(),
+        ))
     }
 
     /// Returns the next key without its prefix, and leaves it in the page.
