@@ -39,6 +39,7 @@ mod programs;
 mod random;
 pub mod requests;
 mod run;
+mod small_disk;
 mod test_process;
 mod workload;
 
@@ -61,6 +62,7 @@ pub use ports::Ports;
 pub use programs::{ServerKind, etcd35, ferrite_program};
 pub use random::Random;
 pub use run::{run, run_ferrite};
+pub use small_disk::SmallDisk;
 pub use test_process::TestProcess;
 pub use workload::{History, Load, Workload, Write, put_until_accepted};
 

@@ -28,8 +28,12 @@ const STEP_DOWN_TIME: Duration = Duration::from_secs(5);
 const KEPT_LEASE_TIME: Duration = Duration::from_hours(24);
 /// Is kept instead of a lease if an alarm refuses the first one. The cluster then counts as the same while it refuses leases.
 const REFUSED: i64 = 0;
-/// The ends of the messages with which an alarm refuses a lease. etcd's proxy does not keep the codes.
-const ALARMS: [&str; 2] = ["database space exceeded", "corrupt cluster"];
+/// The ends of the messages with which an alarm or a full disk refuses a lease. etcd's proxy does not keep the codes.
+const ALARMS: [&str; 3] = [
+    "database space exceeded",
+    "corrupt cluster",
+    "the disk is almost full; free space on it, or enlarge it",
+];
 
 /// What the checks of a run have left.
 #[derive(Default)]

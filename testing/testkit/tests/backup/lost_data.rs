@@ -197,3 +197,21 @@ async fn periodic_snapshots_of_an_empty_start_replace_no_earlier_one_until_they_
     );
     after_day(5, 0, &["20260105.db"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn a_member_whose_disk_is_almost_full_is_backed_up() {
+    let cluster = Cluster::builder().build();
+    let directory = cluster.member(0).data_dir();
+    fs::create_dir_all(directory).expect("a data directory");
+    let disk = ferrite_testkit::SmallDisk(directory);
+    disk.mount("size=100m,mode=700");
+    cluster.start_all().await;
+    let revision = fill(&cluster.client(0), "old", KEYS).await;
+    fs::write(directory.join("filler"), vec![1; 80 << 20]).expect("a filler");
+    cluster.member(0).await_log("almost full").await;
+    let backup = Backup::of(&cluster);
+    let _running = backup.start().await;
+    backup.saved(revision).await;
+    assert_eq!(keys(&backup, &[]), KEYS);
+}

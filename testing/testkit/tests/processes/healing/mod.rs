@@ -14,8 +14,8 @@ mod unreadable_log;
 
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
+pub(crate) use ferrite_testkit::SmallDisk;
 use ferrite_testkit::{
     Client, Cluster, Member, Outcome, WAIT_TIMEOUT, calls, eventually, pb, requests, run_ferrite,
     sample_value,
@@ -155,23 +155,4 @@ async fn listed(cluster: &Cluster, asked: usize, member: &Member) -> Option<pb::
         .members
         .into_iter()
         .find(|listed| listed.peer_urls == [member.peer_url()])
-}
-
-/// A file system in memory, for as long as this value lives.
-pub(crate) struct SmallDisk<'a>(pub(crate) &'a Path);
-
-impl SmallDisk<'_> {
-    pub(crate) fn mount(&self, options: &str) {
-        let status = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", options, "small"])
-            .arg(self.0)
-            .status();
-        assert!(status.expect("mount runs").success());
-    }
-}
-
-impl Drop for SmallDisk<'_> {
-    fn drop(&mut self) {
-        let _not_mounted = Command::new("umount").arg("-l").arg(self.0).status();
-    }
 }
