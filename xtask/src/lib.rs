@@ -4,7 +4,7 @@
 //! - [`manifests`]: renders the Kubernetes manifests from the chart, and validates them.
 //! - [`dependencies`]: licences, bans, sources and advisories of the dependencies.
 //! - [`suite`]: runs tests. [`quick_tier`] lists the quick ones, and [`walkthroughs`] runs the walkthrough.
-//! - [`needs`]: what tests need. [`oracle`] provides etcd's programs, [`previous`] an older Ferrite, and [`clients`]
+//! - [`needs`]: what tests need. [`oracle`] provides etcd's programs, [`previous`] the previous release, and [`clients`]
 //!   and [`kubernetes`] those of other projects.
 //! - [`engine`]: the Docker engine, which CI installs and starts if it is missing.
 //! - [`known_bugs`]: bugs injected into a copy of the source. A test must find each.

@@ -104,7 +104,7 @@ enum What {
     Cross { system: cross::System },
     /// Write deploy/kubernetes from the chart
     Manifests,
-    /// Build etcd of Ferrite 0.1.0, 0.2.0 and 0.3.0, for the tests of upgrades, and print their paths
+    /// Build etcd of the previous release, for the long tests of upgrades, and print its path
     Previous,
     /// Download the programs with which tests run a real Kubernetes on one node
     NodeTools,
@@ -169,11 +169,7 @@ fn main() -> ExitCode {
         What::NodeTools => node_tools::provide(),
         What::Fix => check::fix(),
         What::Broken { rows } => known_bugs::all(&rows),
-        What::Previous => [previous::V0_1, previous::V0_2, previous::V0_3]
-            .into_iter()
-            .try_for_each(|version| {
-                previous::program(version).map(|path| say(&path.display().to_string()))
-            }),
+        What::Previous => previous::program().map(|path| say(&path.display().to_string())),
         What::Deny => dependencies::check(),
         What::Clients => clients::ensure().map(|dir| say(&format!("{}", dir.display()))),
         What::Release(options) => release::make(&options),

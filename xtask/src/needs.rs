@@ -18,7 +18,7 @@ pub const ANNOUNCEMENT: &str = "\
 these programs are downloaded into target/ if they are missing:
   cargo-nextest and cargo-deny; etcd 3.7, 3.6, 3.5 and 3.4; clients in Go, Java, Python and Rust; the servers of Kubernetes;
   Patroni; kubectl, CoreDNS, containerd, runc, CNI plugins and iptables; Helm, promtool, actionlint, shellcheck, ruff and mypy
-the last release of Ferrite is built from the history of git, and with --long the earlier ones too
+with --long, the previous release of Ferrite is built from the history of git
 rustup adds clippy, rustfmt and llvm-tools if they are missing
 these system packages are installed only with --install or in CI:
   docker.io, docker-compose, debootstrap, chromium, openssl, curl, strace, valgrind, python3-pip, protobuf-compiler, etcd-client,
@@ -70,9 +70,7 @@ const NEEDS: &[(&str, InCi, Source)] = &[
     ("FERRITE_HELM", InCi::Required, Source::Download(tools::HELM_PROGRAM, || tools::HELM.provide())),
     ("kubelet", InCi::OnNodeMachine, Source::Custom(node_tools::are_usable, node_tools::provide)),
     ("FERRITE_PROMTOOL", InCi::Optional, Source::Download(tools::PROMTOOL_PROGRAM, tools::promtool)),
-    (previous::V0_1.variable, InCi::WithCommit(previous::V0_1.commit), Source::Download(previous::V0_1.program, || previous::program(previous::V0_1))),
-    (previous::V0_2.variable, InCi::WithCommit(previous::V0_2.commit), Source::Download(previous::V0_2.program, || previous::program(previous::V0_2))),
-    (previous::V0_3.variable, InCi::WithCommit(previous::V0_3.commit), Source::Download(previous::V0_3.program, || previous::program(previous::V0_3))),
+    (previous::VARIABLE, InCi::WithCommit(previous::COMMIT), Source::Download(previous::PROGRAM, previous::program)),
     ("FERRITE_RAFT_SCRIPTS", InCi::Optional, Source::Variable(Some("../shared/reference/raft-testdata"))),
     ("FERRITE_SURFACE", InCi::Optional, Source::Variable(Some("../shared/reference/etcd-surface.md"))),
     ("FERRITE_BACKUP_PLACE", InCi::Optional, Source::Variable(None)),
@@ -186,8 +184,7 @@ pub struct Needs {
 impl Needs {
     /// Downloads or installs everything that tests can need, except for what only long runs need.
     pub fn provide_usual(&mut self) {
-        let older = [previous::V0_1.variable, previous::V0_2.variable];
-        for (name, ..) in NEEDS.iter().filter(|need| !older.contains(&need.0)) {
+        for (name, ..) in NEEDS.iter().filter(|need| need.0 != previous::VARIABLE) {
             self.provide(name);
         }
     }

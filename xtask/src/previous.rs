@@ -1,4 +1,4 @@
-//! Builds `etcd` of earlier versions of Ferrite from this repository's history, for the tests of upgrades.
+//! Builds `etcd` of the previous release of Ferrite from this repository's history, for the long tests of upgrades.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,37 +7,12 @@ use crate::error::{Error, Result};
 use crate::run::{cargo, output, run_visible};
 use crate::{FEATURES, PROFILE, root, target_dir};
 
-/// An earlier version of Ferrite.
-#[derive(Debug, Clone, Copy)]
-pub struct Version {
-    /// The variable that names its program.
-    pub variable: &'static str,
-    /// Where the program is kept, in cargo's output directory.
-    pub program: &'static str,
-    /// Its commit in this repository.
-    pub commit: &'static str,
-}
-
-/// The oldest commit from which a running cluster must be able to upgrade. It calls itself 0.1.0.
-pub const V0_1: Version = Version {
-    variable: "FERRITE_PREVIOUS",
-    program: "previous/230fe64/etcd",
-    commit: "230fe64",
-};
-
-/// Version 0.2.0, whose members must be able to heal during an upgrade.
-pub const V0_2: Version = Version {
-    variable: "FERRITE_0_2",
-    program: "previous/bd517cd0/etcd",
-    commit: "bd517cd0",
-};
-
-/// Version 0.3.0, the first with a witness. The driver of faults must find the writes that it withholds from a member of etcd.
-pub const V0_3: Version = Version {
-    variable: "FERRITE_0_3",
-    program: "previous/398f8428/etcd",
-    commit: "398f8428",
-};
+/// The variable that names the program.
+pub const VARIABLE: &str = "FERRITE_PREVIOUS";
+/// The commit of Ferrite 0.4.0, from which a running cluster must be able to upgrade.
+pub const COMMIT: &str = "7d34ac74";
+/// Where the program is kept, in cargo's output directory.
+pub const PROGRAM: &str = "previous/7d34ac74/etcd";
 
 /// The name of the program while it is built. With its own name, it would replace the program under test.
 const BUILT_NAME: &str = "etcd-previous";
@@ -46,13 +21,13 @@ const BUILT_NAME: &str = "etcd-previous";
 ///
 /// # Errors
 /// The clone lacks the commit, or the build fails.
-pub fn program(version: Version) -> Result<PathBuf> {
-    let program = target_dir().join(version.program);
+pub fn program() -> Result<PathBuf> {
+    let program = target_dir().join(PROGRAM);
     if program.is_file() {
         return Ok(program);
     }
     let source = program.with_file_name("source");
-    check_out(version.commit, &source)?;
+    check_out(COMMIT, &source)?;
     edit(&source.join("crates/server/Cargo.toml"), |text| {
         text.replace("name = \"etcd\"", &format!("name = \"{BUILT_NAME}\""))
     })?;
@@ -63,19 +38,15 @@ pub fn program(version: Version) -> Result<PathBuf> {
         cargo()
             .current_dir(&source)
             .args(["build", "--locked", "--workspace", "--profile", PROFILE])
-            .args(["--features", FEATURES, "--test", "rules"])
+            .args(["--features", FEATURES, "--test", "tidy"])
             .args(["--bin", BUILT_NAME, "--target-dir"])
             .arg(target_dir())
             .env("CARGO_INCREMENTAL", "0")
             // A wrapper gives the crates of this source other file names. With the same version, they would replace the current ones.
             .env("RUSTC_WORKSPACE_WRAPPER", "env")
-            .env("FERRITE_GIT_SHA", version.commit),
+            .env("FERRITE_GIT_SHA", COMMIT),
     )?;
     let built = target_dir().join(PROFILE).join(BUILT_NAME);
-    // Its manifest lies beside it.
-    let manifest = program.with_extension("yaml");
-    std::fs::rename(source.join("deploy/kubernetes/etcd.yaml"), &manifest)
-        .map_err(Error::io(manifest.display()))?;
     std::fs::rename(built, &program).map_err(Error::io(program.display()))?;
     std::fs::remove_dir_all(&source).map_err(Error::io(source.display()))?;
     Ok(program)

@@ -249,11 +249,7 @@ impl Builder {
                 let mut arguments: Vec<_> = flags.into_iter().map(|flag| (None, flag)).collect();
                 if let Some(entries) = self.catchup_entries {
                     let argument = format!("--snapshot-catchup-entries={entries}");
-                    let kinds = [
-                        ServerKind::Ferrite,
-                        ServerKind::Ferrite02,
-                        ServerKind::Ferrite03,
-                    ];
+                    let kinds = [ServerKind::Ferrite, ServerKind::PreviousFerrite];
                     arguments.extend(kinds.map(|kind| (Some(kind), argument.clone())));
                 }
                 arguments.extend(self.extra.iter().cloned());

@@ -19,21 +19,17 @@ pub enum ServerKind {
     Etcd35,
     /// etcd 3.4 as Debian packages it: the program in `ETCD_34`.
     Etcd34,
-    /// Ferrite 0.1.0: the program in `FERRITE_PREVIOUS`.
+    /// The previous release of Ferrite: the program in `FERRITE_PREVIOUS`. Only long runs have it.
     PreviousFerrite,
-    /// Ferrite 0.2.0: the program in `FERRITE_0_2`.
-    Ferrite02,
-    /// Ferrite 0.3.0: the program in `FERRITE_0_3`.
-    Ferrite03,
-    /// `etcd witness` of Ferrite 0.3.0.
-    Witness03,
+    /// `etcd witness` of that release.
+    PreviousWitness,
 }
 
 impl ServerKind {
     /// Whether it is a voter without data.
     #[must_use]
     pub fn is_witness(self) -> bool {
-        matches!(self, Self::Witness | Self::Witness03)
+        matches!(self, Self::Witness | Self::PreviousWitness)
     }
 
     /// The path of this server.
@@ -44,12 +40,8 @@ impl ServerKind {
     pub fn server(self) -> PathBuf {
         match self {
             Self::Ferrite | Self::Witness => ferrite_program("etcd"),
-            Self::PreviousFerrite => {
+            Self::PreviousFerrite | Self::PreviousWitness => {
                 required("FERRITE_PREVIOUS", "the program of the previous Ferrite")
-            }
-            Self::Ferrite02 => required("FERRITE_0_2", "the program of Ferrite 0.2.0"),
-            Self::Ferrite03 | Self::Witness03 => {
-                required("FERRITE_0_3", "the program of Ferrite 0.3.0")
             }
             Self::Etcd => oracle().join("etcd"),
             Self::Etcd36 => required("ETCD_36_DIR", "the directory of etcd 3.6.8").join("etcd"),

@@ -24,8 +24,6 @@ impl Member {
         let program = match name.unwrap_or(word) {
             "ferrite" => ServerKind::Ferrite,
             "witness" => ServerKind::Witness,
-            "ferrite-0.3" => ServerKind::Ferrite03,
-            "witness-0.3" => ServerKind::Witness03,
             "etcd-3.6" => ServerKind::Etcd36,
             "etcd-3.7" => ServerKind::Etcd,
             other => panic!("{other:?} is no program: see docs/contribute/proof.md"),

@@ -169,15 +169,3 @@ fn finds_the_lost_writes_of_unsafe_no_fsync() {
         it.class == Class::LostWrite
     });
 }
-
-/// A leader of 0.3.0 takes a member of etcd for a witness if that forwards a proposal of the witness, and sends it emptied entries.
-#[test]
-#[ignore = "needs root, tun, fuse, mkfs, ETCD_ORACLE_DIR, FERRITE_0_3"]
-fn finds_the_writes_that_etcd_lacks_beside_a_witness_of_0_3() {
-    let kind = Kind::of("ferrite-0.3 etcd-3.7 witness-0.3");
-    let faults = "transfer_before_late_messages ".repeat(4);
-    fails(&kind, &faults, |it| {
-        let lacking = it.text.split_once(" lacks a write");
-        it.class == Class::Diverged && lacking.is_some_and(|(member, _)| member.contains("Etcd"))
-    });
-}

@@ -50,7 +50,7 @@ fn step(node: &Node, command: &str, server: ServerKind) {
 }
 
 #[test]
-#[ignore = "long run, needs kubelet, ETCD_36_DIR, FERRITE_0_2"]
+#[ignore = "long run, needs kubelet, ETCD_36_DIR, FERRITE_PREVIOUS"]
 fn a_control_plane_changes_from_etcd_to_ferrite_and_keeps_it() {
     let version = version_of(ServerKind::Ferrite);
     let etcd_version = version.split_whitespace().nth(2).expect("etcd's version");
@@ -71,9 +71,9 @@ fn a_control_plane_changes_from_etcd_to_ferrite_and_keeps_it() {
 
     // To Ferrite, and back while the version is held.
     success(node.shell("cp /etc/kubernetes/manifests/etcd.yaml ~"));
-    let first = publish("0.2.0", ServerKind::Ferrite02);
+    let first = publish("0.4.0", ServerKind::PreviousFerrite);
     configure(&node, &format!("{first}, {HOLD}"));
-    step(&node, UPGRADE_NODE, ServerKind::Ferrite02);
+    step(&node, UPGRADE_NODE, ServerKind::PreviousFerrite);
     configure(&node, "");
     step(
         &node,
@@ -82,7 +82,7 @@ fn a_control_plane_changes_from_etcd_to_ferrite_and_keeps_it() {
     );
 
     configure(&node, &first);
-    step(&node, UPGRADE_NODE, ServerKind::Ferrite02);
+    step(&node, UPGRADE_NODE, ServerKind::PreviousFerrite);
 
     // Compared as text, this version would be the lower one.
     configure(&node, &publish("0.10.0", ServerKind::Ferrite));

@@ -1,10 +1,8 @@
-//! Upgrades a running cluster of an earlier version of Ferrite, and takes it back.
+//! Upgrades a running cluster of the previous release of Ferrite, and takes it back.
 
 use std::time::Duration;
 
-use ferrite_testkit::ServerKind::{
-    self, Ferrite, Ferrite02, Ferrite03, PreviousFerrite, Witness, Witness03,
-};
+use ferrite_testkit::ServerKind::{self, Ferrite, PreviousFerrite, PreviousWitness, Witness};
 use ferrite_testkit::{Cluster, WAIT_TIMEOUT, Workload, calls, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -14,27 +12,15 @@ async fn members_are_upgraded_and_downgraded_one_by_one_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long run, needs FERRITE_0_2"]
-async fn members_of_0_2_are_upgraded_and_downgraded_one_by_one_under_load() {
-    upgrade_and_downgrade([Ferrite02; 3], false).await;
+#[ignore = "long run, needs FERRITE_PREVIOUS"]
+async fn members_with_join_are_upgraded_and_downgraded_under_load() {
+    upgrade_and_downgrade([PreviousFerrite; 3], true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs FERRITE_0_3"]
-async fn members_of_0_3_are_upgraded_and_downgraded_one_by_one_under_load() {
-    upgrade_and_downgrade([Ferrite03; 3], false).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs FERRITE_0_3"]
-async fn members_of_0_3_with_join_are_upgraded_and_downgraded_under_load() {
-    upgrade_and_downgrade([Ferrite03; 3], true).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs FERRITE_0_3"]
-async fn members_of_0_3_with_join_and_a_witness_are_upgraded_and_downgraded_under_load() {
-    upgrade_and_downgrade([Ferrite03, Ferrite03, Witness03], true).await;
+#[ignore = "long run, needs FERRITE_PREVIOUS"]
+async fn members_with_join_and_a_witness_are_upgraded_and_downgraded_under_load() {
+    upgrade_and_downgrade([PreviousFerrite, PreviousFerrite, PreviousWitness], true).await;
 }
 
 /// Waits for three voters, and returns their IDs.

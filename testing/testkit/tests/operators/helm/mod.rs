@@ -2,12 +2,12 @@
 
 mod backups;
 mod copies;
-mod earlier_versions;
 mod lost_volumes;
 mod mistakes;
 mod namespace;
 mod options;
 mod platforms;
+mod previous_version;
 mod release;
 mod rollouts;
 mod sizes;

@@ -100,14 +100,13 @@ impl Namespace {
         ))
     }
 
-    /// Runs Helm in a shell. `CHART` stands for the chart, and `CHART_0_2` and `CHART_0_3` for earlier ones, with the values for one node.
+    /// Runs Helm in a shell. `CHART` stands for the chart, and `PREVIOUS_CHART` for that of the previous release, with the values for one node.
     pub fn helm(&self, line: &str) -> Outcome {
         self.log(&format!("helm {line}"));
         let with_values = |chart: &str| format!("{} --values=one-node.yaml", quoted(chart));
         let words = line.split(' ').map(|word| match word {
             "CHART" => with_values(&chart()),
-            "CHART_0_2" => with_values(&self.export_chart(xtask::previous::V0_2.commit)),
-            "CHART_0_3" => with_values(&self.export_chart(xtask::previous::V0_3.commit)),
+            "PREVIOUS_CHART" => with_values(&self.export_chart(xtask::previous::COMMIT)),
             _ => word.to_owned(),
         });
         self.shell(&format!("helm {}", words.collect::<Vec<_>>().join(" ")))

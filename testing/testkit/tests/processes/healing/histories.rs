@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite, Ferrite02, Witness};
+use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite, Witness};
 use ferrite_testkit::{
     Builder, Cluster, Member, Outcome, WAIT_TIMEOUT, calls, pb, put_until_accepted, requests,
     wait_until,
@@ -532,10 +532,10 @@ async fn a_restored_member_with_roles_and_no_key_does_not_count_as_empty() {
 }
 
 #[tokio::test]
-#[ignore = "long run, needs FERRITE_0_2"]
-async fn a_restore_that_has_met_a_leader_of_an_older_program_stays_usable() {
+#[ignore = "long run, needs ETCD_ORACLE_DIR"]
+async fn a_restore_that_has_met_a_leader_of_etcd_stays_usable() {
     let _shared = beside_others().await;
-    let builder = Cluster::builder().kinds(&[Ferrite02; 3]);
+    let builder = Cluster::builder().kinds(&[Etcd; 3]);
     let cluster = builder.election_ms(crate::STABLE_ELECTION_MS).start().await;
     cluster.move_leader(0).await;
     fill(&cluster.client(2)).await;

@@ -1,8 +1,8 @@
-//! Rejoins beside etcd and Ferrite 0.2.0.
+//! Rejoins beside etcd.
 
 use std::time::Duration;
 
-use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite, Ferrite02};
+use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite};
 use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls, eventually};
 
 use super::rejoin::{id_of, votes_again, wipe};
@@ -13,10 +13,7 @@ async fn mixed(kinds: &[ServerKind]) -> Cluster {
     let builder = Cluster::builder()
         .kinds(kinds)
         .extra_args_of(Ferrite, &["--auto-rejoin"]);
-    let cluster = builder
-        .extra_args_of(Ferrite02, &["--auto-rejoin"])
-        .start()
-        .await;
+    let cluster = builder.start().await;
     fill(&cluster.client(0)).await;
     cluster.wait_healthy().await;
     cluster
@@ -114,35 +111,10 @@ async fn two_members_rejoin_beside_etcd_3_7() {
 }
 
 #[tokio::test]
-#[ignore = "long run, needs FERRITE_0_2"]
-async fn each_version_rejoins_under_a_leader_of_the_other() {
+#[ignore = "long run, needs ETCD_ORACLE_DIR"]
+async fn a_cluster_from_a_takeover_is_told_from_a_second_bootstrap() {
     let _shared = beside_others().await;
-    let cluster = mixed(&[Ferrite, Ferrite02, Ferrite02]).await;
-    rejoins_under(&cluster, 2, 0).await;
-    rejoins_under(&cluster, 0, 1).await;
-    cluster.hash_kv_all(cluster.wait_healthy().await).await;
-}
-
-#[tokio::test]
-#[ignore = "long run, needs FERRITE_0_2, ETCD_36_DIR"]
-async fn a_member_does_not_ask_a_leader_that_would_mislead_an_old_etcd() {
-    let _shared = beside_others().await;
-    let cluster = mixed(&[Ferrite, Ferrite02, Etcd36]).await;
-    cluster.move_leader(1).await;
-    let lost = id_of(&cluster, 1, 0).await;
-    wipe(cluster.member(0));
-    cluster.member(0).start();
-    cluster.member(0).await_log("one newer than 0.2.0").await;
-    cluster.member(1).terminate().await;
-    cluster.member(1).start_as(Ferrite);
-    votes_again(&cluster, 0, lost).await;
-}
-
-#[tokio::test]
-#[ignore = "long run, needs FERRITE_0_2"]
-async fn a_cluster_from_an_upgrade_is_told_from_a_second_bootstrap() {
-    let _shared = beside_others().await;
-    let cluster = mixed(&[Ferrite02; 3]).await;
+    let cluster = mixed(&[Etcd; 3]).await;
     for member in cluster.members() {
         member.terminate().await;
         member.start_as(Ferrite);

@@ -1,6 +1,5 @@
 //! A member that needs a whole database: where it takes one from, and what it keeps until then.
 
-use ferrite_testkit::ServerKind::{Ferrite, Ferrite02};
 use ferrite_testkit::calls::compact;
 use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls, pb, requests, wait_until};
 
@@ -190,24 +189,4 @@ async fn a_member_without_space_for_two_databases_keeps_its_own_and_waits() {
     disk.mount("remount,size=400m");
     victim.await_log(REPLACED).await;
     serves_all(&cluster, 0).await;
-}
-
-#[tokio::test]
-#[ignore = "long run, needs FERRITE_0_2"]
-async fn members_of_this_version_and_of_0_2_repair_each_other() {
-    let _shared = beside_others().await;
-    let cluster = Cluster::builder()
-        .kinds(&[Ferrite, Ferrite02])
-        .start()
-        .await;
-    fill(&cluster.client(0)).await;
-    for member in cluster.members() {
-        cluster.wait_healthy().await;
-        restart(member).await;
-        damage_value(&database(member), DAMAGED);
-        assert!(refuses_range(member).await);
-        member.await_log(REPLACED).await;
-        serves_all(&cluster, member.index()).await;
-    }
-    cluster.hash_kv_all(cluster.wait_healthy().await).await;
 }

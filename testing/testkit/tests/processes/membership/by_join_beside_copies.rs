@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use ferrite_testkit::ServerKind::{Ferrite, Ferrite03};
+use ferrite_testkit::ServerKind::Ferrite;
 use ferrite_testkit::{
     Cluster, NameServer, Outcome, WAIT_TIMEOUT, put_until_accepted, run, run_ferrite, wait_until,
 };
@@ -258,39 +258,6 @@ async fn spares_forget_a_cluster_to_which_their_name_has_pointed() {
     dns.list(name, &right);
     kill(&cluster, &[2]);
     members_until(&cluster, 0, |all| all.iter().all(|it| it.name != "m2")).await;
-}
-
-#[tokio::test]
-#[ignore = "needs FERRITE_0_3"]
-async fn members_move_at_each_step_of_an_upgrade_from_0_3() {
-    let _shared = beside_others().await;
-    let cluster = machines(3).build();
-    for upgraded in 0..=3 {
-        let urls = [new_url(), new_url(), new_url()];
-        kill(&cluster, &[0, 1, 2]);
-        for (at, url) in urls.iter().enumerate() {
-            let flags = [
-                "--join",
-                &urls[0],
-                "--listen-peer-urls",
-                url,
-                "--initial-advertise-peer-urls",
-                url,
-                "--auto-init",
-            ];
-            cluster
-                .member(at)
-                .start_as_with(if at < upgraded { Ferrite } else { Ferrite03 }, &flags);
-        }
-        for at in 0..3 {
-            members_until(&cluster, at, |all| {
-                all.iter().all(|it| urls.contains(&it.peer_urls[0]))
-            })
-            .await;
-            put_until_accepted(&cluster.client(at), &format!("key{upgraded}")).await;
-        }
-    }
-    serve(&cluster, &[0, 1, 2], "key0", "key4").await;
 }
 
 #[tokio::test]

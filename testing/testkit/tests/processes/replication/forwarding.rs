@@ -162,12 +162,6 @@ async fn lease_requests_share_their_connections_to_a_leader_of_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long run, needs FERRITE_0_2"]
-async fn lease_requests_share_their_connections_to_a_leader_of_ferrite_0_2() {
-    assert_connections_are_kept(ServerKind::Ferrite02).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn the_grpc_proxy_answers_all_renewals_in_order() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;
