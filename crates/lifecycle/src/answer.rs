@@ -145,9 +145,6 @@ pub struct Starting {
     pub request: Option<Request>,
     /// A number that differs at each start of the process. By it, a process recognises its own answer.
     pub run: u64,
-    /// It has answered with status 503 and no statement, as Ferrite 0.2.0 does while it heals.
-    #[serde(skip)]
-    pub is_older: bool,
     /// What it adds with `--join`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub joiner: Option<Box<Joiner>>,

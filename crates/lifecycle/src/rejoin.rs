@@ -228,7 +228,7 @@ fn change_for(facts: &Facts<'_>, request: &Request) -> Result<Option<Change>, Re
     let (cluster, urls) = (facts.cluster, &request.peer_urls);
     check_known(cluster, request)?;
     let confirms = |url| match facts.answers.get(url) {
-        Some(Answer::Starting(its)) => its.is_older || its.request.as_ref() == Some(request),
+        Some(Answer::Starting(its)) => its.request.as_ref() == Some(request),
         _ => false,
     };
     if !urls.iter().any(confirms) && !injected_bug!("any-caller-rejoins") {

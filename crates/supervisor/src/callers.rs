@@ -10,7 +10,7 @@ use ferrite_node::background::versions::MEMBER_REQUEST_TIMEOUT;
 use ferrite_proto::MemberId;
 use http::{HeaderMap, Method, StatusCode};
 
-use super::questions::{EMPTY_HEADER, JOINER_HEADER, client, is_from_older_start};
+use super::questions::{JOINER_HEADER, client};
 use crate::Supervisor;
 use crate::credentials::{HISTORY_HEADER, SECRET_HEADER};
 
@@ -79,9 +79,7 @@ pub async fn confirm(
         else {
             continue;
         };
-        let is_older_repair =
-            is_from_older_start(&reply) && !reply.headers.contains_key(EMPTY_HEADER);
-        if reply.status == StatusCode::NO_CONTENT || is_older_repair {
+        if reply.status == StatusCode::NO_CONTENT {
             return Ok(());
         }
     }

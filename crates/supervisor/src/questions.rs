@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ferrite_lifecycle::answer::{Answer, Answers, Program, Request, Running, Starting};
+use ferrite_lifecycle::answer::{Answer, Answers, Program, Request, Running};
 use ferrite_lifecycle::history::{History, has_begun};
 use ferrite_lifecycle::join::admission::Refusal;
 use ferrite_membership::id::parse_id;
@@ -23,8 +23,6 @@ use serde_json::Value;
 pub const STATEMENT_PATH: &str = "/ferrite/member";
 /// A member takes a [`Request`] at this path, and responds as at `/members`. A refusal is a [`Denial`].
 pub const REJOIN_PATH: &str = "/ferrite/rejoin";
-/// A member that is starting without any data responds with this header. Ferrite 0.2.0 relies on it.
-pub const EMPTY_HEADER: &str = "x-ferrite-empty";
 /// The header with the ID of the cluster.
 pub const CLUSTER_HEADER: &str = "x-etcd-cluster-id";
 /// The header of a member whose `--join` leads to the receiver: the digest of that flag, a space, and its peer URLs.
@@ -76,11 +74,6 @@ impl<R: Into<Refusal>> From<R> for Denial {
 
 pub(crate) fn client(config: &Config, timeout: Duration) -> HttpClient {
     HttpClient::new(&config.dialer, timeout, RESPONSE_BYTES_MAX)
-}
-
-/// Whether a reply is that of Ferrite 0.2.0 during its start. The 503 of a proxy has a body.
-pub(crate) fn is_from_older_start(reply: &HttpReply) -> bool {
-    reply.status == StatusCode::SERVICE_UNAVAILABLE && reply.body.is_empty()
 }
 
 /// Asks at all URLs at once. Returns early if an answer `is_enough`.
@@ -144,13 +137,6 @@ pub async fn ask_one(
         Bytes::new(),
     );
     let reply = reply.await.map_err(|error| error.to_string())?;
-    if is_from_older_start(&reply) {
-        return Ok(Answer::Starting(Starting {
-            is_empty: reply.headers.contains_key(EMPTY_HEADER),
-            is_older: true,
-            ..Starting::default()
-        }));
-    }
     if reply.status != StatusCode::NOT_FOUND {
         return json(&reply);
     }

@@ -158,7 +158,6 @@ impl Machine {
             request: request.filter(|_| self.joins()),
             joiner: self.joiner(None),
             run: self.settings.run,
-            is_older: false,
         });
     }
 

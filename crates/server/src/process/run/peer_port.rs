@@ -10,7 +10,7 @@ use ferrite_net::http1::Server;
 use ferrite_peer::Acceptor;
 use ferrite_supervisor::Supervisor;
 use ferrite_supervisor::callers::{self, CONFIRM_PATH, confirmation};
-use ferrite_supervisor::questions::{EMPTY_HEADER, STATEMENT_PATH};
+use ferrite_supervisor::questions::STATEMENT_PATH;
 use ferrite_tls::TlsInfo;
 use futures_util::future::join_all;
 use http::{HeaderValue, Request, Response, StatusCode, header};
@@ -110,9 +110,6 @@ fn respond(supervisor: &Supervisor, request: &Request<Incoming>) -> Response<Ful
     );
     let headers = response.headers_mut();
     headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
-    if statement.is_empty {
-        headers.insert(EMPTY_HEADER, HeaderValue::from_static("true"));
-    }
     match request.uri().path() {
         STATEMENT_PATH => {
             *response.body_mut() =

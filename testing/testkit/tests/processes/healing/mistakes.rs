@@ -5,6 +5,8 @@ use ferrite_testkit::{
     Cluster, Member, Process, WAIT_TIMEOUT, calls, eventually, ferrite_program, pb, requests,
     wait_until,
 };
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpListener, TcpStream};
 
 use super::rejoin::{filled_cluster, has_members, id_of, votes_again, wipe};
 use super::{SmallDisk, damage_value, fill, listed, segment, serves_all};
@@ -128,21 +130,58 @@ async fn neither_an_unusable_directory_nor_a_stranger_costs_a_member_its_id() {
     member.start_once_with(&[empty, format!("--wal-dir={}", dangling.display())]);
     assert!(!member.exit(WAIT_TIMEOUT).await.success());
 
+    strangers_get_nothing(&cluster, id, member.peer_url()).await;
+    assert_eq!(id_of(&cluster, 0, 2).await, id);
+}
+
+/// A proxy or a load balancer in front of a stopped member responds like this.
+#[tokio::test]
+async fn an_empty_503_at_the_url_of_a_member_confirms_no_request() {
+    let _shared = beside_others().await;
+    let builder = Cluster::builder().members(3);
+    let cluster = filled_cluster(builder.election_ms(STABLE_ELECTION_MS)).await;
+    cluster.move_leader(0).await;
+    let proxy = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let url = format!("http://{}", proxy.local_addr().expect("an address"));
+    let proxy = tokio::spawn(async move {
+        while let Ok((stream, _)) = proxy.accept().await {
+            tokio::spawn(respond_with_503(stream));
+        }
+    });
+    let id = id_of(&cluster, 0, 2).await;
+    cluster.member(2).kill9();
+    let update = pb::MemberUpdateRequest {
+        id,
+        peer_urls: vec![url.clone()],
+    };
+    let updated = cluster.client(0).cluster().member_update(update).await;
+    updated.expect("an update");
+    strangers_get_nothing(&cluster, id, &url).await;
+    proxy.abort();
+}
+
+async fn respond_with_503(stream: TcpStream) -> std::io::Result<()> {
+    let mut lines = BufReader::new(stream).lines();
+    while lines.next_line().await?.is_some_and(|it| !it.is_empty()) {}
+    let response =
+        b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
+    lines.get_mut().write_all(response).await
+}
+
+/// Asks member 0 for a new ID and for its database, in the name of the stopped member 2 with this ID and peer URL.
+async fn strangers_get_nothing(cluster: &Cluster, id: u64, url: &str) {
     let cluster_id = cluster.statuses().await[0]
         .1
         .header
         .as_ref()
         .expect("a header")
         .cluster_id;
-    let rejoin = format!(
-        r#"{{"name":"m2","peerURLs":["{}"],"lostID":{id}}}"#,
-        member.peer_url()
-    );
+    let rejoin = format!(r#"{{"name":"m2","peerURLs":["{url}"],"lostID":{id}}}"#);
     let fetch = |id| format!(r#"{{"clusterId":{cluster_id},"memberId":{id},"index":0}}"#);
     for (path, body) in [
         ("rejoin", rejoin),
         ("snapshot", fetch(id)),
-        ("snapshot", fetch(id_of(&cluster, 0, 1).await)),
+        ("snapshot", fetch(id_of(cluster, 0, 1).await)),
     ] {
         let request = format!(
             "POST /ferrite/{path} HTTP/1.1\r\nHost: localhost\r\nX-Etcd-Cluster-ID: {cluster_id:x}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
@@ -156,7 +195,6 @@ async fn neither_an_unusable_directory_nor_a_stranger_costs_a_member_its_id() {
             answer.status
         );
     }
-    assert_eq!(id_of(&cluster, 0, 2).await, id);
 }
 
 #[tokio::test]
