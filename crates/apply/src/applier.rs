@@ -18,7 +18,7 @@ use ferrite_proto::{LogIndex, MemberId, Term};
 use prost::Message;
 
 use crate::alarms::Alarms;
-use crate::decode::read_unusual_request;
+use crate::decode::{has_client_depth, read_unusual_request};
 use crate::error::ApplyError;
 use crate::operation::operation;
 use crate::response::Response;
@@ -353,9 +353,11 @@ impl Applier {
             return self.apply_request(&request, entry, answered_here);
         };
         let applied = read_unusual_request(&entry.data, |request| {
-            // Only etcd proposes such a request, so no client of this member waits for the response, which may be as deep.
-            let mut applied = self.apply_request(&request, entry, |_| false)?;
-            if let Ok(Response::Txn(response)) = &mut applied.outcome {
+            // Only etcd proposes a deeper one. No client of this member waits for that response, which needs as large a stack.
+            let may_be_own = request.txn.as_ref().is_some_and(has_client_depth);
+            let mut applied =
+                self.apply_request(&request, entry, |id| may_be_own && answered_here(id))?;
+            if !may_be_own && let Ok(Response::Txn(response)) = &mut applied.outcome {
                 response.responses.clear();
             }
             Ok(applied)

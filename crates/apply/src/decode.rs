@@ -12,9 +12,9 @@ use prost::Message;
 
 use crate::known_fields::known_fields;
 
-/// The most levels of a transaction that prost decodes in an entry, with its limit of 100 nested messages. An entry with more
-/// levels ends a member of Ferrite 0.3.0.
-const PLAIN_LEVELS_MAX: usize = 49;
+/// The most levels in the transaction of a client: all that etcd takes with the default of `--max-txn-ops`. A member handles such a
+/// request and its response recursively, on the stacks of ordinary threads.
+const CLIENT_LEVELS_MAX: usize = 128;
 
 /// The most levels that are decoded. etcd allows one for each of `--max-txn-ops`, but etcd 3.7 decodes at most 10,000 nested
 /// messages, and each level has two.
@@ -109,9 +109,17 @@ fn deep_txn(data: Bytes, levels: usize) -> Option<TxnRequest> {
     })
 }
 
-/// Whether a member of Ferrite 0.3.0 could not decode an entry with this transaction.
-pub fn is_too_deep_to_propose(txn: &TxnRequest) -> bool {
-    levels(txn) > PLAIN_LEVELS_MAX
+/// Decodes the transaction of a client, also one that is nested more deeply than prost allows.
+pub fn decode_txn(data: Bytes) -> Option<TxnRequest> {
+    TxnRequest::decode(data.clone()).ok().or_else(|| {
+        let stack_bytes = STACK_BYTES + CLIENT_LEVELS_MAX * LEVEL_STACK_BYTES;
+        stacker::grow(stack_bytes, || deep_txn(data, CLIENT_LEVELS_MAX))
+    })
+}
+
+/// Whether a member of Ferrite takes a transaction of this depth from a client.
+pub(crate) fn has_client_depth(txn: &TxnRequest) -> bool {
+    levels(txn) <= CLIENT_LEVELS_MAX
 }
 
 fn levels(txn: &TxnRequest) -> usize {
@@ -167,15 +175,21 @@ mod tests {
     }
 
     #[test]
-    fn transactions_are_decoded_up_to_the_limit_and_proposed_as_far_as_prost_decodes_them() {
+    fn the_transaction_of_a_client_is_decoded_up_to_the_limit() {
+        for levels in [1, 50, 51, CLIENT_LEVELS_MAX, CLIENT_LEVELS_MAX + 1] {
+            let txn = nested_request(levels).txn.expect("a transaction");
+            let decoded = decode_txn(txn.encode_to_vec().into());
+            assert_eq!(has_client_depth(&txn), decoded.is_some(), "{levels}");
+            assert!(decoded == (levels <= 128).then_some(txn), "{levels}");
+        }
+    }
+
+    #[test]
+    fn the_transaction_of_an_entry_is_decoded_up_to_the_limit() {
         for levels in [1, 49, 50, 128, LEVELS_MAX] {
             let data = encoded_request(levels, &[]);
-            let is_too_deep = read_request(&data, |request| {
-                assert!(request == nested_request(levels), "{levels}");
-                request.txn.as_ref().is_some_and(is_too_deep_to_propose)
-            });
-            let is_refused = InternalRaftRequest::decode(data).is_err();
-            assert_eq!(is_too_deep, Some(is_refused), "{levels}");
+            let is_equal = read_request(&data, |request| request == nested_request(levels));
+            assert_eq!(is_equal, Some(true), "{levels}");
         }
         let too_deep = encoded_request(LEVELS_MAX + 1, &[]);
         assert_eq!(read_request(&too_deep, drop), None);

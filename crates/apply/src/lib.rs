@@ -19,7 +19,7 @@ pub use applier::{
     Applied, AppliedPosition, Applier, AssignedToken, Config, Effect, StateError, conf_state_json,
 };
 pub use auth::changes_rights;
-pub use decode::{is_too_deep_to_propose, read_request};
+pub use decode::{decode_txn, read_request};
 pub use error::ApplyError;
 pub use ferrite_auth::{AuthResponse as AuthAnswer, ROOT, State as AuthState, View as AuthView};
 pub use ferrite_lease::{Lessor, View as LeaseView};

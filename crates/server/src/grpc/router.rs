@@ -323,7 +323,10 @@ impl Services {
         Some(match method.name {
             "Range" => unary::encode(self.kv.range(unary::decode(request, message)?).await),
             "Put" => unary::encode(self.kv.put(unary::decode(request, message)?).await),
-            "Txn" => unary::encode(self.kv.txn(unary::decode(request, message)?).await),
+            "Txn" => {
+                let request = unary::with_message(request, ferrite_apply::decode_txn(message)?);
+                unary::encode(self.kv.txn(request).await)
+            }
             _ => unary::encode(self.kv.delete_range(unary::decode(request, message)?).await),
         })
     }

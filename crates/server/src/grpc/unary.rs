@@ -36,11 +36,15 @@ pub fn decode<M: Message + Default, B>(
     request: &mut Request<Resumed<B>>,
     message: Bytes,
 ) -> Option<tonic::Request<M>> {
-    let message = M::decode(message).ok()?;
+    Some(with_message(request, M::decode(message).ok()?))
+}
+
+/// Takes the headers and extensions of a request for its decoded message.
+pub fn with_message<M, B>(request: &mut Request<Resumed<B>>, message: M) -> tonic::Request<M> {
     request.body_mut().forget();
     let metadata = MetadataMap::from_headers(std::mem::take(request.headers_mut()));
     let extensions = std::mem::take(request.extensions_mut());
-    Some(tonic::Request::from_parts(metadata, extensions, message))
+    tonic::Request::from_parts(metadata, extensions, message)
 }
 
 /// Returns the length of a response's message for its prefix.

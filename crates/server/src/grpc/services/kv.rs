@@ -272,8 +272,6 @@ impl KvService {
                 (loggable::txn(&request), found.unwrap_or_default())
             });
             found?
-        } else if ferrite_apply::is_too_deep_to_propose(&request) {
-            return Err(status::request(&kv::RequestError::TooManyOps));
         } else if self.member.node.keeps_too_much(&request) {
             // The refusal depends on the lengths of values, so only a caller who may write those keys gets it.
             let permission = self.member.authorize_read(&caller, |state, auth_info| {

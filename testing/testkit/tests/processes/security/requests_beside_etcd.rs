@@ -5,7 +5,9 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use ferrite_client::{Client, Code, pb};
 use ferrite_proto::authpb::{Permission, permission::Type};
-use ferrite_testkit::{Cluster, Random, ServerKind, WAIT_TIMEOUT, calls, etcd35, requests, run};
+use ferrite_testkit::{
+    Cluster, Member, Random, ServerKind, WAIT_TIMEOUT, calls, etcd35, requests, run,
+};
 use pb::alarm_request::AlarmAction;
 use pb::request_op::Request as Op;
 
@@ -116,15 +118,33 @@ fn nested_put(key: &str, levels: usize) -> pb::TxnRequest {
     (1..levels).fold(innermost, |inner, _| requests::txn([Op::RequestTxn(inner)]))
 }
 
+/// Returns the gRPC status and the encoded response, which may be too deep for the library.
+async fn raw_txn(member: &Member, txn: &pb::TxnRequest) -> (String, Vec<u8>) {
+    let mut connection = Wire::open(member.endpoint()).await;
+    let message = wire::message(false, &prost::Message::encode_to_vec(txn));
+    let call = wire::call("/etcdserverpb.KV/Txn", &[]);
+    connection.begin(1, &call, &message).await;
+    let (mut headers, response) = connection.answer(1).await;
+    (headers.remove("grpc-status").expect("a status"), response)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_deeply_nested_transaction_ends_no_member() {
     let _turn = beside_others().await;
     let cluster = etcd_and_ferrite().await;
     let [etcd, ferrite] = [0, 1].map(|member| cluster.client(member));
-    calls::txn(&ferrite, nested_put("49", 49)).await;
-    let refusal = ferrite.kv().txn(nested_put("refused", 50)).await;
-    assert_eq!(refusal.expect_err("too deep").code(), Code::InvalidArgument);
+    for levels in [49, 50, 51, 128] {
+        let key = format!("through Ferrite {levels}");
+        let (status, response) = raw_txn(cluster.member(1), &nested_put(&key, levels)).await;
+        assert_eq!(status, "0", "{levels}");
+        // Each level of the response has two tags and two lengths.
+        assert!(response.len() > 4 * levels, "{levels}: {response:?}");
+        assert_eq!(calls::get(&etcd, &key).await.as_deref(), Some("value"));
+    }
+    for member in cluster.members() {
+        assert_ne!(raw_txn(member, &nested_put("refused", 129)).await.0, "0");
+    }
     for levels in [50, 128] {
         let key = levels.to_string();
         // This client cannot decode a response of that depth.
