@@ -1,7 +1,7 @@
 //! The state of a backup: which run writes to it, and what it has saved.
 //!
 //! A folder has it in `state.json`. A bucket may keep every version of an object, and refuse more than some thousands.
-//! The state therefore moves through numbered files there. Ferrite 0.2.0 writes `state.json` in buckets too, and a backup
+//! The state therefore moves through numbered files there. A bucket that Ferrite 0.2.0 has written has `state.json` too, and a backup
 //! can be copied to another kind of store, so readers look at both.
 
 use std::collections::BTreeMap;

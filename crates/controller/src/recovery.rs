@@ -19,7 +19,7 @@ pub(crate) fn decide(facts: &Facts, is_lost: bool, decision: &mut Decision) -> b
     decision.record.recovery.is_some()
 }
 
-/// The position of a pod's log, if its member runs in this cluster. Ferrite 0.2.0 does not state one.
+/// The position of a pod's log, if its member runs in this cluster.
 fn log_end(pod: &Pod, cluster_id: Option<ClusterId>) -> Option<(Term, LogIndex)> {
     let running = pod
         .running()

@@ -102,7 +102,6 @@ fn may_vote(pod: &Pod) -> bool {
 /// The number of voters that are healthy, and connected to all other healthy ones.
 fn sound_voters(facts: &Facts, view: &Running) -> usize {
     let healthy = || facts.pods.values().filter(|it| it.is_healthy());
-    // After a late failure of a request, Ferrite 0.2.0 reports a link as lost although it works.
     let reporters = || healthy().filter(|it| it.running().and_then(Running::role).is_some());
     let sound = view.cluster.voters().filter(|voter| {
         let is_up = facts.ordinal(voter).is_none() || healthy().any(|it| it.member_id == voter.id);

@@ -1,7 +1,7 @@
 //! The marker that keeps a member with lost log entries from joining the cluster again.
 //!
 //! The marker is the file `log-fault` in the member directory and holds the reason as text. Only Ferrite knows it;
-//! etcd and older versions of Ferrite ignore it.
+//! etcd ignores it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

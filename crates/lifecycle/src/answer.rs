@@ -113,9 +113,9 @@ pub struct Joiner {
     pub orders: Orders,
     /// The digest of its `--initial-cluster-token`, if that is set.
     pub token: Option<u64>,
-    /// A number that differs at each start of the process. Ferrite 0.3.0 states none.
+    /// A number that differs at each start of the process.
     pub run: u64,
-    /// Where it expects the members, once it has read that. Ferrite 0.3.0 states none.
+    /// Where it expects the members, once it has read that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standing: Option<Standing>,
     /// The move of all voters that it is ready for.
@@ -195,7 +195,7 @@ impl Running {
     pub fn role(&self) -> Option<&Role> {
         match &self.program {
             Program::Ferrite(role) => Some(role),
-            Program::OlderFerrite | Program::Etcd(_) => None,
+            Program::Etcd(_) => None,
         }
     }
 
@@ -231,12 +231,9 @@ impl Running {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Program {
-    /// A Ferrite that follows the rules of this crate.
+    /// Ferrite.
     Ferrite(Role),
-    /// Ferrite 0.2.0. As a leader, it rejoins a member by updating the URLs of a learner.
-    #[serde(skip)]
-    OlderFerrite,
-    /// etcd or Ferrite 0.1.0, with its version if it has told it.
+    /// etcd, with its version if it has told it.
     #[serde(skip)]
     Etcd(Option<Version>),
 }
@@ -259,7 +256,7 @@ pub struct Role {
     pub acknowledged: BTreeSet<MemberId>,
     /// The digest of its `--initial-cluster-token`, if its flags name one.
     pub token: Option<u64>,
-    /// The bytes of a database that it has received so far. Ferrite 0.3.0 states none.
+    /// The bytes of a database that it has received so far.
     pub received: Option<u64>,
 }
 

@@ -160,12 +160,12 @@ pub struct Introduction {
     pub expects_mark: bool,
     /// The sender is a leader.
     pub leads: bool,
-    /// A random number that tells the sender from other processes with its ID. Ferrite 0.3.0 states none.
+    /// A random number that tells the sender from other processes with its ID.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub process: Option<u64>,
     /// The sender has `--join`, so the peer URLs in its request are those at which it runs.
     pub joins: bool,
-    /// The digest of the sender's `--initial-cluster-token`, or 0. Ferrite 0.3.0 states none.
+    /// The digest of the sender's `--initial-cluster-token`, or 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<u64>,
     /// The generation of the sender's applied membership, or the higher one from which it knows that it was rolled back.

@@ -55,7 +55,7 @@ pub struct Orders {
     pub admitted: BTreeSet<MemberId>,
     /// The IDs of the clusters that `etcdutl recover` has replaced by this one.
     pub recovered_from: BTreeSet<ClusterId>,
-    /// Those IDs, each with a peer URL at which the survivor has first run. Ferrite 0.3.0 records none.
+    /// Those IDs, each with a peer URL at which the survivor has first run. A stored record may lack them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub recovered_at: BTreeSet<(ClusterId, String)>,
     /// The memberships that the members have had. They are taken only from a member with the same past, and not by [`Orders::merge`].

@@ -23,8 +23,8 @@ use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
 use crate::answer::{Answer, Answers, Request, Running, running_at};
 use crate::history::has_published;
 use crate::succession::{
-    Entries, are_related, awaits_removal, is_vacated, parked_learner, placeholder, real_urls,
-    returning_voter, same_urls, unused_successor,
+    Entries, are_related, awaits_removal, is_vacated, placeholder, real_urls, returning_voter,
+    same_urls, unused_successor,
 };
 
 /// What a member knows about its connection to another one.
@@ -218,10 +218,7 @@ fn check_known(cluster: &Cluster, request: &Request) -> Result<(), Refusal> {
     if let Some(other) = entries().find(|m| m.is_started() && m.plain_name() != request.name) {
         return Err(Refusal::OtherName(other.name.clone()));
     }
-    let known = entries()
-        .next()
-        .or_else(|| parked_learner(cluster, &request.name, &request.peer_urls));
-    known.map(drop).ok_or(Refusal::Unknown)
+    entries().next().map(drop).ok_or(Refusal::Unknown)
 }
 
 fn change_for(facts: &Facts<'_>, request: &Request) -> Result<Option<Change>, Refusal> {
@@ -259,10 +256,7 @@ pub(crate) fn replace(facts: &Facts<'_>, request: &Request) -> Result<Option<Cha
     {
         return Err(Refusal::SecondWitness(other.plain_name().to_owned()));
     }
-    let lost_learner = entries.holder.filter(|holder| holder.is_learner);
-    if let Some(lost) =
-        lost_learner.or_else(|| parked_learner(cluster, &request.name, &request.peer_urls))
-    {
+    if let Some(lost) = entries.holder.filter(|holder| holder.is_learner) {
         return Ok(Some(remove_learner(cluster, lost, &request.name, urls)));
     }
     if let Some(other) = returning_voter(cluster) {

@@ -158,8 +158,8 @@ pub struct Offer {
     pub is_damaged: bool,
     /// Whether a `CORRUPT` alarm names it.
     pub is_alarmed: bool,
-    /// Its applied index. Ferrite 0.2.0 does not state it, and refuses the transfer if it is behind.
-    pub index: Option<LogIndex>,
+    /// Its applied index.
+    pub index: LogIndex,
     /// The size of the transfer in bytes.
     pub bytes: u64,
 }
@@ -201,9 +201,9 @@ impl Offer {
     pub fn check(self, needed_index: LogIndex) -> Result<Offer, Unfit> {
         match self.index {
             _ if self.is_alarmed => Err(Unfit::Alarmed),
-            Some(LogIndex::ZERO) => Err(Unfit::Empty),
+            LogIndex::ZERO => Err(Unfit::Empty),
             _ if self.is_damaged => Err(Unfit::Damaged),
-            Some(index) if index < needed_index => Err(Unfit::Behind),
+            index if index < needed_index => Err(Unfit::Behind),
             _ => Ok(self),
         }
     }

@@ -6,7 +6,7 @@ use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, ClusterId, Member, member_id};
 use ferrite_proto::MemberId;
 
-use crate::answer::{Answer, Answers, Program, Request, Running, running_at};
+use crate::answer::{Answer, Answers, Request, Running, running_at};
 use crate::directory::Identity;
 use crate::flags::{Flags, token_digest};
 use crate::history::{EMPTY_REVISION, History, has_begun, has_published};
@@ -75,9 +75,7 @@ pub enum Obstacle {
     #[error("the cluster of the member at {0} has another --initial-cluster-token")]
     OtherToken(String),
     /// No member can replace an ID safely.
-    #[error(
-        "a new ID needs a voter that runs Ferrite; beside etcd before 3.7, one newer than 0.2.0"
-    )]
+    #[error("a new ID needs a voter that runs Ferrite")]
     NoProgram,
     /// The new ID could not be used.
     #[error(
@@ -319,7 +317,7 @@ pub(crate) fn enter(
     }
     Ok(Step::Rejoin {
         cluster_id: cluster.id,
-        urls: survey.able_voters(own_urls)?,
+        urls: survey.able_voters()?,
         request: Request {
             name: flags.name.clone(),
             peer_urls: own_urls.to_vec(),
@@ -432,32 +430,14 @@ impl<'a> Survey<'a> {
     }
 
     /// The URLs of the voters that can replace an ID.
-    fn able_voters(&self, own_urls: &[String]) -> Result<Vec<String>, Obstacle> {
-        let cluster = &self.newest.1.cluster;
-        let urls_of = |is_able: fn(&Program) -> bool| -> Vec<String> {
-            let able = |m: &&Member| {
-                !m.is_witness() && self.statement_of(m).is_some_and(|it| is_able(&it.program))
-            };
-            cluster.voters().filter(able).flat_map(real_urls).collect()
+    fn able_voters(&self) -> Result<Vec<String>, Obstacle> {
+        let is_able = |m: &&Member| {
+            !m.is_witness() && self.statement_of(m).is_some_and(|it| it.role().is_some())
         };
-        let current = urls_of(|program| matches!(program, Program::Ferrite(_)));
-        if !current.is_empty() {
-            return Ok(current);
-        }
-        let keeps_learners = |url: &String| match self.answers.get(url) {
-            Some(Answer::Running(it)) => match it.program {
-                Program::Etcd(version) => version.is_some_and(|v| (v.major, v.minor) >= (3, 7)),
-                Program::Ferrite(_) | Program::OlderFerrite => true,
-            },
-            Some(Answer::Starting(_)) => true,
-            Some(Answer::Silent(_)) | None => own_urls.contains(url),
-        };
-        let older = urls_of(|program| *program == Program::OlderFerrite);
-        let is_safe = cluster
-            .voters()
-            .all(|m| real_urls(m).iter().any(keeps_learners));
-        (is_safe && !older.is_empty())
-            .then_some(older)
+        let voters = self.newest.1.cluster.voters();
+        let urls: Vec<String> = voters.filter(is_able).flat_map(real_urls).collect();
+        (!urls.is_empty())
+            .then_some(urls)
             .ok_or(Obstacle::NoProgram)
     }
 }

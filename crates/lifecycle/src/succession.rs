@@ -104,17 +104,6 @@ pub fn awaits_removal(cluster: &Cluster, id: MemberId) -> bool {
     (cluster.voters()).any(|voter| is_vacated(voter) && voter.id != id && are_related(voter.id, id))
 }
 
-/// Returns the learner that a leader of Ferrite 0.2.0 has added for a request, and has not given its real URLs.
-pub(crate) fn parked_learner<'a>(
-    cluster: &'a Cluster,
-    name: &str,
-    urls: &[String],
-) -> Option<&'a Member> {
-    let digest = member_id(urls, name, None);
-    let urls = [format!("unix://rejoin-{digest:x}:0")];
-    cluster.learners().find(|learner| learner.peer_urls == urls)
-}
-
 /// The entries of a membership that belong to one set of peer URLs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Entries<'a> {

@@ -55,7 +55,6 @@ pub(crate) fn check_answer(
 ) -> Result<(), PostError> {
     match reply.status {
         StatusCode::NO_CONTENT => Ok(()),
-        // Ferrite 0.3.0 gives a message to the wrong member the same status as one from a removed member.
         _ if names_mismatch(&reply.body) => Err(PostError::Other(format!(
             "another member than {} answers at {url}: a wrong data folder, or a wrong initial-cluster-state, there",
             hex(peer.id)

@@ -32,15 +32,14 @@ const TEXT_BYTES_MAX: usize = 64 << 10;
 pub struct SnapshotOffer {
     /// The ID of its cluster.
     pub cluster_id: ClusterId,
-    /// Whether the member is damaged, alarmed or empty. Ferrite 0.2.0 knows no other reason to avoid a source.
+    /// Whether the member is damaged, alarmed or empty.
     pub damaged: bool,
     /// The size of the transfer in bytes.
     pub bytes: u64,
     /// Whether a `CORRUPT` alarm names the member.
-    #[serde(default)]
     pub alarmed: bool,
-    /// Its applied index. Ferrite 0.2.0 does not state it.
-    pub index: Option<LogIndex>,
+    /// Its applied index.
+    pub index: LogIndex,
 }
 
 /// Asks for a database.

@@ -1,4 +1,4 @@
-//! Asks other members over their peer ports. An answer of etcd or of Ferrite 0.2.0 is put together from their routes.
+//! Asks other members over their peer ports. An answer of etcd is put together from its routes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use ferrite_membership::{Cluster, ClusterId, Member};
 use ferrite_node::background::corruption::HASH_PATH;
 use ferrite_node::background::versions::MEMBER_REQUEST_TIMEOUT;
 use ferrite_node::{Config, hex};
-use ferrite_peer::{FETCH_PATH, HttpClient, HttpReply};
+use ferrite_peer::{HttpClient, HttpReply};
 use ferrite_proto::MemberId;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -150,17 +150,10 @@ pub async fn ask_one(
         true => None,
         false => revision_before_first_write(client, url, ClusterId(id)).await,
     };
-    let program = match get(client, url, FETCH_PATH).await?.status {
-        StatusCode::OK => Program::OlderFerrite,
-        _ => {
-            let versions: Value = json(&get(client, url, "/version").await?).unwrap_or_default();
-            Program::Etcd(
-                versions["etcdserver"]
-                    .as_str()
-                    .and_then(|it| it.parse().ok()),
-            )
-        }
-    };
+    let versions: Value = json(&get(client, url, "/version").await?).unwrap_or_default();
+    let version = versions["etcdserver"]
+        .as_str()
+        .and_then(|it| it.parse().ok());
     Ok(Answer::Running(Box::new(Running {
         cluster,
         history: History {
@@ -168,7 +161,7 @@ pub async fn ask_one(
             ..History::default()
         },
         is_untouched: origin.is_some(),
-        program,
+        program: Program::Etcd(version),
         joiner: None,
     })))
 }

@@ -72,7 +72,7 @@ struct TermState {
     is_held_change_stated: bool,
     /// The ticks for which the messages of the leader are dropped, so that another member can be elected.
     ignoring_ticks: usize,
-    /// The leader marks emptied entries. One of 0.3.0 does not, and takes a witness that acknowledges late for an absent one.
+    /// An entry of this term has had the mark of an emptied one. Until then, a leader of Ferrite gets each acknowledgement at once.
     leader_marks: bool,
     timing: Timing,
     deferral: Deferral,
@@ -284,7 +284,7 @@ impl Witness {
             data: request.encode_to_vec().into(),
             ..Entry::default()
         }];
-        // A leader of 0.3.0 drops a proposal without the mark. etcd may forward one under its own ID.
+        // Only a leader of Ferrite gets the mark, because etcd may forward a proposal under its own ID.
         let commit = match self.term.leader_decides {
             true => FROM_WITNESS,
             false => LogIndex::ZERO,

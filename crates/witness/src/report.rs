@@ -19,7 +19,7 @@ const SMALL_CLUSTER: usize = 3;
 pub struct Report {
     /// [`WriteTimer::recent_ticks`]. It is 0 from etcd, which is silent while it writes.
     pub write_ticks: usize,
-    /// The number of voters that hear no leader, and that this follower could elect one with. etcd and Ferrite 0.3.0 do not tell.
+    /// The number of voters that hear no leader, and that this follower could elect one with. etcd does not tell.
     pub candidates: Option<usize>,
 }
 

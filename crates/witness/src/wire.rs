@@ -33,7 +33,7 @@ pub fn is_from_witness(message: &Message) -> Option<bool> {
 }
 
 /// Returns the message with which a witness names a committed entry, unless all members begin with that entry.
-/// etcd and Ferrite 0.3.0 take it for a pre-vote of a past term, and refuse it with their own term.
+/// etcd takes it for a pre-vote of a past term, and refuses it with its own term.
 pub(crate) fn commit_notice(
     from: MemberId,
     to: MemberId,

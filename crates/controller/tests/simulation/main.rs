@@ -2,7 +2,7 @@
 //!
 //! `SEED=7` replays one run, and `SEEDS=20000` makes more runs. A tick is 3 seconds.
 //!
-//! A round of the controller is atomic, and members that run reach each other. The model has no learners, no damaged files, no Ferrite 0.2.0 and no
+//! A round of the controller is atomic, and members that run reach each other. The model has no learners, no damaged files and no
 //! `updateStrategy=OnDelete`.
 
 mod control;

@@ -146,7 +146,7 @@ fn failure(status: Status) -> Failure {
     match status.code() {
         Code::Unimplemented => Failure::new(
             exit::ERROR,
-            "no endpoint knows this command: etcd, proxies and Ferrite up to 0.2.0 do not; name a member with --join in --endpoints",
+            "no endpoint knows this command: etcd and proxies do not; name a member with --join in --endpoints",
         ),
         Code::FailedPrecondition => Failure::new(exit::ERROR, printable(status.message())),
         _ if is_local_deadline(&status) && connect_errors(&status).is_empty() => {

@@ -65,7 +65,7 @@ impl Track {
         let is_healthy = (id == facts.id || facts.is_healthy(id)) && !has_restarted;
         let is_connected = facts.links.contains_key(&id) && !has_restarted;
         let is_behind = id != facts.id && facts.behind.contains(&id);
-        // An older program does not state how a transfer advances.
+        // etcd does not state how a transfer advances.
         let advances = statement.is_some() && (progress.is_none() || progress != self.progress);
         (self.run, self.progress) = (
             run.or(self.run).filter(|_| is_connected),

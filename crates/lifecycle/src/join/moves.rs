@@ -22,8 +22,8 @@ use crate::succession::{is_misplaced, is_vacated, returning_voter, same_urls};
 #[derive(Debug)]
 pub(crate) struct Proposal {
     pub(crate) places: Places,
-    /// The digest of the voters' instances. A move has none if a voter runs Ferrite 0.3.0, which would not store it.
-    pub(crate) digest: Option<u64>,
+    /// The digest of the voters' instances.
+    pub(crate) digest: u64,
     /// All other voters are ready for it, or have stored it.
     pub(crate) is_agreed: bool,
 }
@@ -55,9 +55,10 @@ fn log_end(process: &Process<'_>) -> Option<(Term, LogIndex)> {
 /// Whether the witness would refuse each of these voters. An agreement with them would only lock out the disk that has all writes.
 fn is_witness_ahead<'a>(voters: impl Iterator<Item = &'a Process<'a>>) -> bool {
     let (witnesses, others): (Vec<_>, Vec<_>) = voters.partition(|it| is_witness(it));
-    witnesses.into_iter().filter_map(log_end).any(|end| {
-        (others.iter()).all(|it| !it.is_older() && log_end(it).is_some_and(|its| its < end))
-    })
+    witnesses
+        .into_iter()
+        .filter_map(log_end)
+        .any(|end| (others.iter()).all(|it| log_end(it).is_some_and(|its| its < end)))
 }
 
 /// Whether the voters that have not moved can elect one of them. Raft counts by the applied membership, which may be older than the listing.
@@ -88,9 +89,7 @@ impl<'a> Sight<'a> {
         let is_occupied = self.is_occupied(id);
         let all = self.others.iter().chain([&self.own]);
         all.filter(move |it| {
-            // Ferrite 0.3.0 does not state what it has learned of members that are not in its log.
-            let is_mutual = self.own.accepts(it)
-                && (it.accepts(&self.own) || (it.is_older() && it.is_misplaced()));
+            let is_mutual = self.own.accepts(it) && it.accepts(&self.own);
             it.id == id
                 && it.joins()
                 && is_mutual
@@ -171,7 +170,6 @@ impl<'a> Sight<'a> {
             let proposes =
                 |places: &Places| voters().all(|it| places.get(&it.id) == Some(&it.urls));
             other.id == self.own.id
-                || other.is_older()
                 || other.proposed().is_some_and(proposes)
                 || voters().all(|it| other.lists(it))
         };
@@ -180,9 +178,7 @@ impl<'a> Sight<'a> {
             .collect();
         Some(Proposal {
             places: all.iter().map(|it| (it.id, it.urls.clone())).collect(),
-            digest: voters()
-                .all(|it| !it.is_older())
-                .then(|| member_id(&instances, "move", None).0),
+            digest: member_id(&instances, "move", None).0,
             is_agreed: voters().all(|it| agrees(it)),
         })
     }
@@ -220,7 +216,6 @@ impl<'a> Sight<'a> {
         self.peers().find(|it| {
             self.own.standing.listing.voters.contains(&it.id)
                 && it.joins()
-                && !it.is_older()
                 && it.standing.agreed.is_empty()
                 && it.proposed().is_none()
                 && it.standing.listing.continues(&self.own.standing.listing)
@@ -242,9 +237,7 @@ impl<'a> Sight<'a> {
             .agreed
             .iter()
             .filter(|(id, _)| own.listing.voters.contains(id));
-        other.is_older()
-            || (other.lists(&self.own)
-                && voters.all(|(id, urls)| other.standing.expects(*id, urls)))
+        other.lists(&self.own) && voters.all(|(id, urls)| other.standing.expects(*id, urls))
     }
 
     /// The URLs to which a leader moves an ID, unless it is there.

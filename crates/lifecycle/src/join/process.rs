@@ -52,14 +52,6 @@ impl<'a> Process<'a> {
         self.running.joiner.is_some()
     }
 
-    /// Whether it has `--join` and runs Ferrite 0.3.0, which agrees to any move.
-    pub(super) fn is_older(&self) -> bool {
-        self.running
-            .joiner
-            .as_ref()
-            .is_some_and(|it| it.standing.is_none())
-    }
-
     pub(super) fn leads(&self) -> bool {
         self.running
             .role()
@@ -132,9 +124,12 @@ impl<'a> Process<'a> {
             let addresses = &other.standing.addresses;
             let has_moved = other.is_misplaced() || addresses.len() > 1;
             addresses.iter().any(|it| same_urls(it, place))
-                || other.standing.listing.places.get(&other.id).is_some_and(|it| same_urls(it, place))
-                // Ferrite 0.3.0 does not remember the address of an agreed move.
-                || (other.is_older() && other.standing.place(other.id) == self.standing.listing.places.get(&other.id))
+                || other
+                    .standing
+                    .listing
+                    .places
+                    .get(&other.id)
+                    .is_some_and(|it| same_urls(it, place))
                 || (has_moved && *place == displaced_urls(other.id))
                 || injected_bug!("any-address-is-accepted")
         })

@@ -31,8 +31,8 @@ impl<'a> Sight<'a> {
     pub(crate) fn generations(&self) -> Generations {
         let mut all = Generations::default();
         for (peer, joiner) in self.peers_with_same_past() {
-            // These may state a change before they have stored its commit.
-            if !joiner.is_witness && !peer.is_older() {
+            // A witness may state a change before it has stored its commit.
+            if !joiner.is_witness {
                 all.0.insert(Stated {
                     epoch: peer.standing.epoch,
                     generation: Generation::of(&peer.running.cluster),

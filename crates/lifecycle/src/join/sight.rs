@@ -153,7 +153,6 @@ impl<'a> Sight<'a> {
                 && own.listing.voters.contains(&it.id)
                 && it.running.is_led()
                 && it.joins()
-                && !it.is_older()
                 && it.standing.moves == own.moves
                 && it.standing.listing.index > own.listing.index
                 && it.standing.listing.continues(&own.listing)

@@ -81,7 +81,7 @@ impl Machine {
         match sight.proposal().filter(|_| !self.stays_out()) {
             // The agreement records the end of the log, which raft reports only after its first step.
             Some(it) if it.is_agreed && seen.log_end.1 > LogIndex::ZERO => {
-                (self.record.standing).agree(it.places, it.digest, seen.log_end);
+                (self.record.standing).agree(it.places, Some(it.digest), seen.log_end);
                 self.run.welcoming.clear();
             }
             Some(it) => self.run.proposed = it.places,

@@ -49,7 +49,7 @@ fn a_fork_admits_old_members_only_to_tell_them_of_their_removal() {
         history,
         ..Introduction::default()
     };
-    let in_version_0_3 = History {
+    let without_parent_mark = History {
         parent_mark: None,
         ..fork
     };
@@ -58,7 +58,7 @@ fn a_fork_admits_old_members_only_to_tell_them_of_their_removal() {
         (3, old, Verdict::Refuse),
         (3, old.forked(2), Verdict::Refuse),
         (3, History::default().completed_by(fork), Verdict::Admit),
-        (3, in_version_0_3, Verdict::Admit),
+        (3, without_parent_mark, Verdict::Admit),
         (3, History::default(), Verdict::Admit),
     ] {
         let verdict = judge(of(fork), &cluster, MemberId(sender), of(history));

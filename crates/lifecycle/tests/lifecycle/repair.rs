@@ -9,7 +9,7 @@ use ferrite_proto::{LogIndex, MemberId};
 
 fn offer(index: LogIndex) -> Offer {
     Offer {
-        index: Some(index),
+        index,
         bytes: 100,
         ..Offer::default()
     }
@@ -56,16 +56,12 @@ fn a_start_gives_up_only_without_another_member_of_ferrite() {
 }
 
 #[test]
-fn the_most_current_source_comes_first_and_one_of_0_2_last() {
-    let answers = [
-        ("old", Offer::default()),
-        ("five", offer(LogIndex(5))),
-        ("six", offer(LogIndex(6))),
-    ];
+fn the_most_current_source_comes_first() {
+    let answers = [("five", offer(LogIndex(5))), ("six", offer(LogIndex(6)))];
     let answers = answers.map(|(name, offer)| (name.to_owned(), Ok(offer)));
     assert_eq!(
         choose_sources(answers.into(), LogIndex(5), 100).expect("sources"),
-        ["six", "five", "old"]
+        ["six", "five"]
     );
 }
 

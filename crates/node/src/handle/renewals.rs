@@ -28,7 +28,7 @@ use crate::state::leases::{EXPIRY_INTERVAL, RenewalOutcome};
 
 /// HTTP path to which one renewal is forwarded.
 pub const RENEW_PATH: &str = "/leases";
-/// HTTP path to which a batch of renewals is forwarded. etcd and Ferrite 0.2.0 do not know it.
+/// HTTP path to which a batch of renewals is forwarded. etcd does not know it.
 pub const BATCH_PATH: &str = "/ferrite/leases";
 /// Most renewals in one call of [`Node::renew_leases`].
 pub const RENEWALS_MAX: usize = 256;
@@ -55,31 +55,30 @@ impl Renewal {
     }
 }
 
-/// For how long the leader lets renewals wait for its log and its apply stage.
+/// Whether the leader lets renewals wait for its log and its apply stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Patience {
     /// Not at all.
     None,
     /// Up to the request timeout. An earlier failure would end a client's stream, and with it the renewals of other leases.
     Full,
-    /// For a second. A follower of Ferrite 0.3.0 has no other requests for the renewals that need not wait.
-    Brief,
 }
 
 impl Patience {
-    /// The query of a batch with this patience. Ferrite 0.3.0 ignores it, and sends none.
+    /// The query of a batch with this patience.
     pub(super) fn query(self) -> &'static str {
         match self {
             Patience::None => "wait=false",
             Patience::Full => "wait=true",
-            Patience::Brief => "",
         }
     }
 
     /// Reads the query of a batch.
     pub fn of_query(query: Option<&str>) -> Patience {
-        let mut stated = [Patience::None, Patience::Full].into_iter();
-        (stated.find(|it| query == Some(it.query()))).unwrap_or(Patience::Brief)
+        match query == Some(Patience::None.query()) {
+            true => Patience::None,
+            false => Patience::Full,
+        }
     }
 }
 
@@ -248,20 +247,16 @@ impl Node {
         let mut waits = self.try_renewals(renewals, first).await?;
         if waits.needs_read && may_wait {
             // Boxed, so that the futures of all other renewals stay small.
-            waits = Box::pin(self.renew_with_read(renewals, patience)).await?;
+            waits = Box::pin(self.renew_with_read(renewals)).await?;
         }
         Ok(waits.expired)
     }
 
     /// Answers the open renewals after a linearizable read, and tries them meanwhile too. The read waits for all committed entries, and
     /// a lease whose grant is among the first of them could expire before it ends.
-    async fn renew_with_read(
-        &self,
-        renewals: &mut [Renewal],
-        patience: Patience,
-    ) -> Result<Waits, Error> {
+    async fn renew_with_read(&self, renewals: &mut [Renewal]) -> Result<Waits, Error> {
         let mut read = pin!(self.read_as_leader(async {
-            match patience == Patience::Full && self.config().maintenance.fast_lease_keep_alive {
+            match self.config().maintenance.fast_lease_keep_alive {
                 true => self.linearizable().await,
                 false => self.read_leases().await,
             }

@@ -316,7 +316,7 @@ fn a_removed_member_is_notified_and_its_messages_are_dropped() {
 fn a_member_that_reaches_the_wrong_peer_is_not_treated_as_removed() {
     multi().block_on(async {
         let (a, b) = (Member::start(0xf3).await, Member::start(0xf4).await);
-        // Ferrite 0.3.0 responds with 403 in both cases.
+        // The body decides, even if the status is 403 in both cases.
         let mismatch = answering(r#"{"message":"cannot process message to mismatch member"}"#);
         let removed = answering(r#"{"message":"cannot process message from removed member"}"#);
         for (id, url) in [(0xf5, b.url()), (0xf6, mismatch.await)] {

@@ -31,8 +31,8 @@ pub(super) fn first_reachable(values: &Values, flag: &str) -> Option<Url> {
     written.min_by_key(is_local)
 }
 
-/// Whether Ferrite 0.3.0 has last run in a member directory. It records no address.
-fn is_older(member_dir: &Path) -> bool {
+/// Whether a member directory records no address, as one that Ferrite 0.3.0 has stored.
+fn lacks_address(member_dir: &Path) -> bool {
     orders_file::peek(member_dir).is_some_and(|it| it.owner.is_none())
         && member_dir.join("history").exists()
 }
@@ -49,7 +49,7 @@ fn listed_urls(member_dir: &Path) -> Option<Vec<String>> {
 /// Returns the one of these sorted URLs that the data directory has last advertised. Another choice would move the member.
 pub(super) fn last_advertised(data_dir: &Path, listened: &[Url]) -> Option<Url> {
     let member_dir = data_dir.join("member");
-    if is_older(&member_dir) {
+    if lacks_address(&member_dir) {
         return listened.first().cloned();
     }
     let last = listed_urls(&member_dir)?;
@@ -81,7 +81,7 @@ pub(super) fn choose(
     if let Some(ip) = known.find(|ip| source_for(*ip) == Some(*ip)) {
         return Ok(ip);
     }
-    if is_older(&member_dir) && default.is_ok() {
+    if lacks_address(&member_dir) && default.is_ok() {
         return default;
     }
     let routes = seed_addresses(values, own_urls)

@@ -27,7 +27,7 @@ pub async fn serve(node: &Node, request: Request<Incoming>) -> Response<Body> {
 async fn answer(node: Node, request: Request<Incoming>) -> Result<Body, Refusal> {
     let (parts, body) = request.into_parts();
     match (parts.method, parts.uri.path()) {
-        // An offer holds no data, and Ferrite 0.2.0 asks for it without naming itself.
+        // An offer holds no data, so its caller needs no confirmation.
         (Method::GET, FETCH_PATH) => {
             blocking(move || serde_json::to_vec(&Running::of(&node).offer()))
                 .await

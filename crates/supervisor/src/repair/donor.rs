@@ -36,7 +36,7 @@ impl Running {
         Offer {
             is_damaged: self.is_damaged(),
             is_alarmed: is_alarmed(&self.alarms, self.id),
-            index: Some(self.applied),
+            index: self.applied,
             bytes: self.engine.db().size() + index_file.map_or(0, |file| file.remaining()),
         }
     }

@@ -151,14 +151,14 @@ impl Fetch<'_> {
         self.supervisor
             .set_wait(self.topic, Some(rules::receiving(url)));
         self.save(&message, body, space_bytes)?;
-        // Ferrite 0.2.0 states neither of these in its offer.
+        // The database may have changed since the offer.
         let db = self
             .disk
             .open_read_only(&self.config.files().fetched_database())?;
         let alarms = Alarms::load(&Backend::new(Arc::new(DatabaseView::open(&db)?)))?;
         let received = Offer {
             is_alarmed: is_alarmed(&alarms.list(AlarmType::Corrupt), message.from),
-            index: Some(metadata_of(&message).index),
+            index: metadata_of(&message).index,
             ..Offer::default()
         };
         received.check(self.request.index)?;

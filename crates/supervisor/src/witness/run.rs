@@ -116,7 +116,7 @@ impl WitnessNode {
         })
     }
 
-    /// Makes the witness write its whole record, and end. Ferrite 0.3.0 reads only that record.
+    /// Makes the witness write its whole record, and end.
     pub async fn stop(&self) {
         let _has_ended = self.shared.inputs.send(Input::Stop).await;
     }

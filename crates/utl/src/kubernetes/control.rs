@@ -147,7 +147,7 @@ impl Rounds<'_> {
         };
         // The pod itself may have an image that a webhook has rewritten.
         let image = async |resource, name: &str| match self.release.api.get(resource, name).await {
-            // An administrator may have created the role for an earlier chart.
+            // An administrator may have created the role without this right.
             Err(ChartError::Refused(StatusCode::FORBIDDEN, _)) => Ok(None),
             other => other.map(|object| {
                 let own = items(&object.as_ref()?["spec"]["template"]["spec"]["containers"])

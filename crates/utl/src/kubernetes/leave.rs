@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use ferrite_client::Client;
 use ferrite_client::ferritepb::LeaveRequest;
-use ferrite_client::pb::MemberRemoveRequest;
-use ferrite_client::{Client, Code};
 use ferrite_membership::Member;
 
 use super::PAUSE;
@@ -61,21 +60,7 @@ async fn remove_surplus(release: &Release, staying: usize) -> Result<()> {
 
 /// Removes a member, unless that would cost the quorum.
 pub async fn remove(client: &Client, id: u64) -> Result<()> {
-    match client
-        .lifecycle()
-        .leave(LeaveRequest {
-            member: format!("{id:x}"),
-        })
-        .await
-    {
-        // Ferrite 0.2.0 has only etcd's call, with its check of the quorum.
-        Err(status) if status.code() == Code::Unimplemented => drop(
-            client
-                .cluster()
-                .member_remove(MemberRemoveRequest { id })
-                .await?,
-        ),
-        other => drop(other?),
-    }
+    let member = format!("{id:x}");
+    client.lifecycle().leave(LeaveRequest { member }).await?;
     Ok(())
 }

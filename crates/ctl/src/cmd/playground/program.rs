@@ -1,4 +1,4 @@
-//! The server program, which may also be etcd or an older Ferrite.
+//! The server program, which may also be etcd.
 
 use std::io::Read as _;
 use std::os::unix::process::CommandExt as _;

@@ -407,7 +407,7 @@ async fn fetch_load(
         answer
             .map(tonic::Response::into_inner)
             .map_err(|status| match status.code() {
-                Code::Unimplemented => "etcd, proxies and Ferrite 0.1 do not tell it".to_owned(),
+                Code::Unimplemented => "etcd and proxies do not tell it".to_owned(),
                 _ if ServerError::PermissionDenied.is(&status) => {
                     "it needs the role root".to_owned()
                 }

@@ -62,7 +62,7 @@ impl AuthService {
         caller
             .record()
             .audit(|entry| audited::auth_change(entry, &request));
-        // The apply stage refuses such a name too, but its entry would end the members that run etcd or Ferrite 0.3.0.
+        // The apply stage refuses such a name too, but its entry would end the members that run etcd.
         let user = request.auth_user_add.as_ref().map(|it| &it.name);
         if let Some(name) = user.or(request.auth_role_add.as_ref().map(|it| &it.name)) {
             check_name_length(name.as_bytes()).map_err(status::auth)?;

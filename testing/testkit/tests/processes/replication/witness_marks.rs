@@ -34,7 +34,7 @@ async fn deliver(cluster: &Cluster, to: usize, mut message: Message) {
     assert_eq!(&status, b"HTTP/1.1 204", "{response:?}");
 }
 
-/// The proposal with which a witness of 0.3.0 publishes this name.
+/// The proposal with which a witness publishes this name to a leader of Ferrite.
 fn publication(id: MemberId, name: &str) -> Message {
     let request = InternalRaftRequest {
         header: Some(RequestHeader::default()),
