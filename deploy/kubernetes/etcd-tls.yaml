@@ -219,7 +219,7 @@ metadata:
     app.kubernetes.io/name: ferrite
     app.kubernetes.io/version: 0.4.0
   annotations:
-    ferrite/values: "cda73019172bc48b"
+    ferrite/values: "72ecd0eb1486625a"
 spec:
   serviceName: etcd-peers
   replicas: 3
@@ -541,7 +541,7 @@ spec:
             - --name=etcd
             - --pki=/etc/etcd/pki
             - --members=3
-            - --values-digest=cda73019172bc48b
+            - --values-digest=72ecd0eb1486625a
           env:
             - name: ETCDCTL_API
               value: "3"

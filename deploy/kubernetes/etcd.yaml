@@ -206,7 +206,7 @@ metadata:
     app.kubernetes.io/name: ferrite
     app.kubernetes.io/version: 0.4.0
   annotations:
-    ferrite/values: "982e151203164387"
+    ferrite/values: "6dae714f918bd557"
 spec:
   serviceName: etcd-peers
   replicas: 3
@@ -482,7 +482,7 @@ spec:
             - control
             - --name=etcd
             - --members=3
-            - --values-digest=982e151203164387
+            - --values-digest=6dae714f918bd557
           env:
             - name: ETCDCTL_API
               value: "3"

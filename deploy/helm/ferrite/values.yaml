@@ -9,8 +9,6 @@ commonLabels: {}
 
 # The number of members. It may change at any time, and outranks `etcdctl cluster resize`.
 members: 3
-# Accepted without effect.
-confirmMembers: 0
 
 image:
   repository: ferrite-etcd

@@ -16,6 +16,13 @@ fn helm(line: &str) -> Outcome {
     run(Path::new(&program), &words, LIMIT)
 }
 
+/// `helm upgrade --reuse-values` passes all values of the installed release, also its defaults.
+#[test]
+#[ignore = "needs FERRITE_HELM"]
+fn a_stored_value_without_effect_is_accepted() {
+    success(helm("template etcd CHART --set=confirmMembers=0"));
+}
+
 #[test]
 #[ignore = "needs FERRITE_HELM"]
 fn wrong_values_are_refused_with_their_reason() {
