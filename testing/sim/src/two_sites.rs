@@ -315,7 +315,7 @@ impl Sites {
         Ok(())
     }
 
-    /// A trial reaches a member that may have ceased to lead. It has the mark, as from a witness of 0.3.0.
+    /// A trial reaches a member that may have ceased to lead. It has the mark of a witness.
     fn delay_trial(&mut self, at: usize) {
         let arrival = self.round + self.rng.range(1, 20 * ROUNDS);
         let late = self.trial.clone().map(|trial| Message {

@@ -5,8 +5,7 @@ use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls, pb, requests, wait_until};
 
 use super::repair::{DAMAGED, REPLACED, SOUND, compare, stops_sound};
 use super::{
-    SmallDisk, damage_value, database, etcdutl, fill, key, listed, refuses_range, restart,
-    serves_all, value,
+    SmallDisk, damage_value, database, etcdutl, fill, key, listed, restart, serves_all, value,
 };
 use crate::api::slow_apply::{attach, before_entries, renew};
 use crate::replication::lagging_stages::with_failpoints;

@@ -272,7 +272,7 @@ async fn a_voter_whose_rollback_was_accepted_needs_no_second_command() {
     says(&cluster, 0, "does not vote until it has caught up").await;
     trusts(&cluster, 0, 0);
     serve(&cluster, &[0, 1, 2], "later", "alone").await;
-    // Ferrite 0.3.0 drops the acceptance too. The others need the vote of this member.
+    // The acceptance is lost with its file. The others need the vote of this member.
     kill(&cluster, &[0, 1, 2]);
     std::fs::remove_file(cluster.member(0).data_dir().join("member/orders")).expect("a file");
     start(&cluster, &[0, 1, 2], &[]);

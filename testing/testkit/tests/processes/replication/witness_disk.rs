@@ -277,7 +277,7 @@ async fn the_slots_outlast_a_kill_and_a_clean_stop_needs_none() {
         }
         if is_clean {
             witness.terminate().await;
-            // Ferrite 0.3.0 does not read it.
+            // After a clean stop, the record alone is complete.
             std::fs::remove_file(&file).expect("the slots");
         } else {
             witness.kill9();
