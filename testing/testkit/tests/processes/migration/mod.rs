@@ -8,4 +8,5 @@ pub mod mixed_cluster_faults;
 pub mod mixed_clusters;
 mod old_data_directories;
 pub mod outdated_members;
+mod stored_by_releases;
 mod takeover_command;
