@@ -271,7 +271,7 @@ async fn writes_compactions_and_restarts_raise_no_false_alarm() {
     let (client, leader) = (cluster.client(0), cluster.member(0));
     let first = metric(leader, AGREED_AT).await.expect("a metric");
     let load = async {
-        for n in 0_u64.. {
+        for n in 0..u64::MAX {
             let revision = put(&client, &format!("k{}", n % 7), "v").await;
             match n % 5 {
                 0 => compact(&client, revision - i64::from(n % 2 == 1)).await,

@@ -15,10 +15,10 @@ async fn a_defragmentation_without_room_for_its_copy_fails_and_writes_go_on() {
     let directory = cluster.member(0).data_dir();
     std::fs::create_dir_all(directory).expect("a data directory");
     let disk = SmallDisk(directory);
-    disk.mount("size=130m,mode=700");
+    disk.mount("size=200m,mode=700");
     cluster.start_all().await;
     let (client, value) = (cluster.client(0), "v".repeat(1_000_000));
-    for key in 0..45 {
+    for key in 0..60 {
         put(&client, &key.to_string(), &value).await;
     }
     let is_done = Cell::new(false);
