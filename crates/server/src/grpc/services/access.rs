@@ -57,6 +57,27 @@ impl LocalMember {
         Ok(auth_info)
     }
 
+    /// Returns the caller's user in a form that outlasts its token, for [`LocalMember::may_still_read`].
+    ///
+    /// # Errors
+    /// Returns the status for the client.
+    pub async fn lasting_user(&self, caller: &Caller) -> Result<AuthInfo, Status> {
+        let user = self.authorize(caller, |_, _| Ok(())).await?;
+        Ok(AuthInfo {
+            revision: ANY_AUTH_REVISION,
+            ..user
+        })
+    }
+
+    /// Checks that the present roles of that user permit a read of `key`.
+    ///
+    /// # Errors
+    /// Returns the status for the client.
+    pub fn may_still_read(&self, user: &AuthInfo, key: &[u8]) -> Result<(), Status> {
+        let state = self.node.auth().state();
+        (state.is_range_permitted(user, key, &[])).map_err(status::auth)
+    }
+
     /// Tells the call's record the user, if this takes no waiting. For a call that was refused before its user was needed.
     pub fn identify(&self, caller: &Caller) {
         let _unknown = self.auth_info(caller).now_or_never();

@@ -74,6 +74,19 @@ impl InternalClient {
         }
     }
 
+    /// Returns a check whether this client's user may read a key. It needs no token, so it works after a long wait.
+    ///
+    /// # Errors
+    /// The client's credentials are invalid.
+    pub async fn read_check(&self) -> Result<impl Fn(&[u8]) -> Result<(), Status>, Status> {
+        let (member, caller) = (&self.kv.member, Caller::of(&self.request(())));
+        let user = member.lasting_user(&caller).await;
+        let user = user.map_err(status::from_internal_client)?;
+        Ok(move |key: &[u8]| {
+            (member.may_still_read(&user, key)).map_err(status::from_internal_client)
+        })
+    }
+
     fn request<T>(&self, message: T) -> Request<T> {
         Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
     }

@@ -3,9 +3,8 @@
 //! A contender's key is the name, a slash and its lease. The contender with the oldest key is the holder. Each other
 //! contender waits for the key just before its own, so that a release wakes one contender and not all.
 //!
-//! Rights are checked once, as for a watch: the transaction of [`enter`] needs them for reading the queue and for writing the key.
-//! Waiting and leaving need none. A wait can outlast the token, and a call that failed at its turn would leave a key that holds the
-//! lock. It must not delete that key, because a repetition of the call may hold the lock with it.
+//! The transaction of [`enter`] needs the rights to read the queue and to write the key. A wait can outlast the token, so waiting
+//! and leaving need none. At its turn, the contender's user must still have the right to read the key; otherwise the key is deleted.
 
 use bytes::Bytes;
 use ferrite_mvcc::RequestError;
@@ -79,6 +78,7 @@ impl Contender {
         client: &InternalClient,
         prefix: &Bytes,
     ) -> Result<Option<ResponseHeader>, Status> {
+        let may_read = client.read_check().await?;
         let client = &client.authorized();
         wait_for_turn(client, prefix, self.revision).await?;
         let own = RangeRequest {
@@ -86,6 +86,10 @@ impl Contender {
             ..RangeRequest::default()
         };
         let own = client.range_with_retry(own).await?;
+        if let Err(denied) = may_read(&self.key) {
+            self.leave(client).await?;
+            return Err(denied);
+        }
         let exists = (own.kvs.first()).is_some_and(|own| own.create_revision == self.revision);
         Ok(exists.then(|| own.header.unwrap_or_default()))
     }

@@ -1578,6 +1578,7 @@ async fn locks_and_elections_reveal_no_unreadable_keys() {
         told.iter().any(|words| status.message().contains(words)),
         "{status:?}"
     );
+    assert_eq!(count(&root, "own/", "own0").await.ok(), Some(0));
 }
 
 /// KB-03: authentication is turned on and off, and users and roles change, while others write. All members must
