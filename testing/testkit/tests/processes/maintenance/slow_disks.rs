@@ -54,7 +54,13 @@ async fn snapshots_and_defragmentations_end_under_steady_writes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn background_work_pauses_only_while_clients_write() {
     let _turn = beside_others().await;
-    let cluster = Cluster::builder().in_cloud().start().await;
+    // A compaction pauses only between batches, and slow syncs leave it few revisions.
+    let batches = [
+        "--compaction-batch-limit=1",
+        "--compaction-sleep-interval=1us",
+    ];
+    let builder = Cluster::builder().extra_args(&batches);
+    let cluster = builder.in_cloud().start().await;
     let client = patient(&cluster, 0);
     let pauses = async |work: &str| {
         let name = format!("ferrite_pacing_{work}_pause_seconds_count");
