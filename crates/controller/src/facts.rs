@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ferrite_lifecycle::answer::{Answer, Running};
-use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::{ClusterId, Member};
 use ferrite_proto::MemberId;
 use serde::{Deserialize, Serialize};
@@ -120,7 +119,7 @@ pub struct Facts {
 
 /// The ordinal of a member's pod in the stateful set `name`. A member outside that set has none.
 pub fn ordinal(name: &str, member: &Member) -> Option<usize> {
-    real_urls(member).iter().find_map(|url| {
+    member.peer_urls.iter().find_map(|url| {
         let (number, domain) = url
             .split_once("://")?
             .1

@@ -2,6 +2,7 @@
 //!
 //! [`DataDir`] says where they are, and [`disk::Disk`] gives access to them. The log has its own crate, `ferrite-wal`.
 
+pub mod command_file;
 pub mod damage;
 mod data_dir;
 pub mod defrag;
@@ -23,7 +24,6 @@ pub mod record_file;
 pub mod replay;
 pub mod snapshot;
 mod spill_files;
-pub mod trust_file;
 pub mod version;
 pub mod volume;
 pub mod witness_file;

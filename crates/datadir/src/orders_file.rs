@@ -1,4 +1,4 @@
-//! The file `orders` of a member with `--join`. See `docs/reference/formats/join.md`.
+//! The file `orders` of a member with `--join`, or of a late founder. See `docs/reference/formats/join.md`.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -72,12 +72,12 @@ pub fn write_recovered(
     old_cluster_id: ClusterId,
     new_cluster_id: ClusterId,
 ) -> io::Result<()> {
-    let record = Record {
+    let old = read(disk, old_member_dir, old_cluster_id)?;
+    let mut record = Record {
         cluster_id: new_cluster_id,
-        orders: read(disk, old_member_dir, old_cluster_id)?
-            .orders
-            .after_recovery(old_cluster_id),
+        orders: old.orders.after_recovery(old_cluster_id),
         ..Record::default()
     };
+    (record.orders.recoveries).extend(old.promised.map(|it| it.id));
     record_file::write(disk, &new_member_dir.join(ORDERS_FILE), &record, false)
 }

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::directory::Identity;
 use crate::history::{History, has_begun};
+use crate::join::recovery::Holding;
 use crate::orders::Orders;
-use crate::record::{Places, Standing};
 use crate::succession::Entries;
 
 /// The answers of one round of questions, by peer URL.
@@ -67,6 +67,11 @@ impl Answer {
         }
     }
 
+    /// What a process with `--join` states for a recovery.
+    pub fn holding(&self) -> Option<&Holding> {
+        self.joiner()?.holding.as_ref()
+    }
+
     /// Whether `etcdutl recover` has made the cluster of this member from the one with this ID.
     pub fn is_recovered_from(&self, cluster_id: ClusterId) -> bool {
         self.joiner()
@@ -115,12 +120,9 @@ pub struct Joiner {
     pub token: Option<u64>,
     /// A number that differs at each start of the process.
     pub run: u64,
-    /// Where it expects the members, once it has read that.
+    /// What it states for a recovery, once it has read its data directory.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub standing: Option<Standing>,
-    /// The move of all voters that it is ready for.
-    #[serde(skip_serializing_if = "Places::is_empty")]
-    pub proposed: Places,
+    pub holding: Option<Holding>,
 }
 
 /// A cluster that is to be bootstrapped.

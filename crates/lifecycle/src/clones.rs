@@ -14,14 +14,13 @@ use ferrite_membership::Cluster;
 
 use crate::answer::{Answer, Answers};
 use crate::directory::Identity;
-use crate::succession::real_urls;
 
 /// The URLs that a member with static flags calls. Its peers ignore the URLs in its flags, so these are the listed ones.
 ///
 /// A member without peers calls nothing. It can disturb no cluster, and unrelated members with default flags have the same IDs and URL.
 pub(crate) fn listed_urls(own: Identity, cluster: &Cluster) -> Vec<String> {
     let entry = cluster.member(own.member_id);
-    (entry.filter(|_| cluster.members.len() > 1)).map_or_else(Vec::new, real_urls)
+    (entry.filter(|_| cluster.members.len() > 1)).map_or_else(Vec::new, |it| it.peer_urls.clone())
 }
 
 /// Returns the URL at which another process takes part in raft with the IDs and the origin of `own`. `run` is the random number that

@@ -80,6 +80,19 @@ pub(crate) fn is_other_token(own: Option<u64>, voters: impl IntoIterator<Item = 
     })
 }
 
+/// The digest of peer URLs in any order.
+pub fn urls_digest(urls: &[String]) -> u64 {
+    let mut urls = urls.to_vec();
+    urls.sort_unstable();
+    member_id(&urls, "address", None).0 | 1
+}
+
+/// Whether two digests stand for the same token, or both for none.
+pub(crate) fn is_same_token(one: Option<u64>, other: Option<u64>) -> bool {
+    let unset = token_digest(DEFAULT_TOKEN, true);
+    one.or(unset) == other.or(unset)
+}
+
 /// Why an empty data directory must not take an ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Taken {

@@ -14,8 +14,6 @@ use ferrite_proto::{MemberId, Revision};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
-use crate::generation::Generation;
-
 /// The revision of a store without any write.
 pub const EMPTY_REVISION: i64 = 1;
 
@@ -106,11 +104,6 @@ pub fn origin_of(revision: Revision, is_restored: bool) -> i64 {
     }
 }
 
-/// The origin of a restore whose first start has removed the other members by `--force-new-cluster`. It begins another history.
-pub fn forced_origin(origin: i64) -> i64 {
-    -1 - origin
-}
-
 /// Whether a member has published its client URLs, which it does before it serves a client, or that it is a witness.
 pub fn has_published(member: &Member) -> bool {
     !member.client_urls.is_empty() || member.is_witness()
@@ -163,17 +156,6 @@ pub struct Introduction {
     /// A random number that tells the sender from other processes with its ID.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub process: Option<u64>,
-    /// The sender has `--join`, so the peer URLs in its request are those at which it runs.
-    pub joins: bool,
-    /// The digest of the sender's `--initial-cluster-token`, or 0.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub token: Option<u64>,
-    /// The generation of the sender's applied membership, or the higher one from which it knows that it was rolled back.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub generation: Option<Generation>,
-    /// The generation that the sender records for the receiver.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub receiver_generation: Option<Generation>,
 }
 
 /// What a member does with a request.
@@ -200,11 +182,6 @@ pub fn judge(
     let is_newer = |one: Introduction, other: Introduction| {
         one.is_untouched && other.knows_receiver && !injected_bug!("new-log-is-admitted")
     };
-    // `--force-new-cluster` was left in the flags when several members were restored from one snapshot. Only one side may serve. As in
-    // etcd, the others are admitted and learn of their removal. This side never yields, or both sides could end.
-    let has_left_restore = (own.history.origin.zip(other.history.origin))
-        .is_some_and(|(own, other)| own < 0 && own == forced_origin(other))
-        && cluster.is_removed(sender);
     // A restore with the old token also repeats IDs that this history has removed.
     let is_revived =
         other.is_untouched && other.history.is_restored() && cluster.is_removed(sender);
@@ -236,7 +213,6 @@ pub fn judge(
         true if is_alone_by_bootstrap && other.leads && other.knows_receiver => {
             Verdict::SecondCluster
         }
-        true if has_left_restore => Verdict::Admit,
         true => Verdict::Refuse,
     }
 }

@@ -9,10 +9,9 @@
 //! at a time through the log, and all members began with the same state. Each module keeps one of them true.
 //!
 //! 1. **A lost log loses its ID** ([`start`]). An empty log takes an ID only if the leader, confirmed by the terms of a quorum,
-//!    knows no use of it. A repair replaces only the database, so the member keeps its ID.
+//!    knows no use of it. A founder that cannot know this is careful ([`founder`]). A repair replaces only the database, so the member keeps its ID.
 //! 2. **A rejoin is a sequence of ordinary changes** ([`rejoin`]). Each is proposed only in the term and the membership for which
-//!    it was decided. The lost voter is removed when its successor and a quorum are current. Until then it can return.
-//!    Where etcd 3.6 may read the log, it is removed when a quorum is current, as an operator would do it.
+//!    it was decided. The lost voter is removed when a quorum of the others is current, as an operator would do it.
 //! 3. **Histories stay apart** ([`history`]). A member bootstraps by itself only if every listed member states that it is empty.
 //!    All volumes may be late at once, so members also compare how their logs begin, and refuse each other if that differs.
 //! 4. **Files are given up last** ([`start`], [`directory`]). They are set aside only when a quorum of the same history has a
@@ -20,18 +19,19 @@
 //! 5. **An order is executed once** ([`directory::Force`]). So a restart is the same as a kill.
 //! 6. **A clone that reaches the running member at its own peer URLs does not start** (`clones`).
 //!
-//! [`join`] has the same argument for members that find, grow and move their cluster by themselves. [`updated_learners`] keeps an
+//! [`join`] has the same argument for members that find, grow and recover their cluster by themselves. [`updated_learners`] keeps an
 //! operator's promotion from giving older members of etcd another quorum.
 //!
-//! Silence is no fact. Where an answer is missing, the step is a [`Wait`] that names the way out. `docs/recover/rejoin.md` has the limits.
+//! Silence is no fact. Where an answer is missing, the step is a [`Wait`] that names the way out. `docs/promises.md` has the assumptions.
 
 pub mod answer;
 mod clones;
+pub mod command;
 pub mod comparison;
 pub mod directory;
 pub mod flags;
+pub mod founder;
 pub mod gate;
-pub mod generation;
 pub mod history;
 pub mod join;
 pub mod log_segments;

@@ -7,8 +7,6 @@ use ferrite_membership::ClusterId;
 use ferrite_proto::{LogIndex, MemberId};
 use serde::{Deserialize, Serialize};
 
-use crate::generation::Generations;
-
 /// The sizes of a cluster. More voters only make each write slower.
 pub const SIZES: RangeInclusive<usize> = 1..=9;
 
@@ -58,9 +56,9 @@ pub struct Orders {
     /// Those IDs, each with a peer URL at which the survivor has first run. A stored record may lack them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub recovered_at: BTreeSet<(ClusterId, String)>,
-    /// The memberships that the members have had. They are taken only from a member with the same past, and not by [`Orders::merge`].
-    #[serde(skip_serializing_if = "Generations::is_empty")]
-    pub generations: Generations,
+    /// The IDs of the [recoveries](crate::join::recovery) that have made this cluster. Their participants enter it.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub recoveries: BTreeSet<u64>,
 }
 
 impl Orders {
@@ -69,6 +67,7 @@ impl Orders {
         self.size = self.size.max(other.size);
         self.admitted.extend(&other.admitted);
         self.recovered_from.extend(&other.recovered_from);
+        self.recoveries.extend(&other.recoveries);
         self.recovered_at.extend(other.recovered_at.iter().cloned());
     }
 
@@ -90,7 +89,6 @@ impl Orders {
             ..size
         });
         self.admitted.clear();
-        self.generations = Generations::default();
         self.recovered_from.insert(cluster_id);
         self
     }

@@ -1,6 +1,7 @@
-//! Reasons to wait. Those of a member without a log are an [`Obstacle`](crate::start::Obstacle), and those about copies a `Hindrance`.
+//! Reasons to wait. Those of a member without a log are an [`Obstacle`](crate::start::Obstacle).
 
 use ferrite_membership::ClusterId;
+use ferrite_proto::MemberId;
 
 use crate::wait::{State, Wait};
 
@@ -16,15 +17,64 @@ pub enum Reason {
     )]
     UnexplainedRemoval,
     /// The member reaches this many of so many voters.
-    #[error(
-        "this member reaches {0} of {1} voters, and has no leader. A voter whose move is not committed counts only together with all"
-    )]
+    #[error("this member reaches {0} of {1} voters, and has no leader")]
     FewVoters(usize, usize),
     /// This process is a clone of the member at its own peer URL.
     #[error(
         "another process with the ID of this member has run at its peer URL {0}, so this process runs on a copied data directory"
     )]
     Clone(String),
+    /// This ID runs at the first URLs, and is listed at the second ones.
+    #[error(
+        "member {0:x} runs at {1} and is listed at {2}, so it takes no part in raft, and no member of its cluster with a leader answers"
+    )]
+    Unlisted(MemberId, String, String),
+    /// `member update` has given a running member these URLs.
+    #[error("the cluster lists this member at {0}, and it runs at other peer URLs")]
+    Relisted(String),
+    /// The member has left raft.
+    #[error(
+        "this member has left its cluster for etcdutl recover, and the new cluster does not run yet"
+    )]
+    Recovering,
+    /// A founder needs the answers at these URLs.
+    #[error(
+        "this member has no log in a cluster that has had a leader. It may have lost one, so it does not vote until it has an answer from {0}"
+    )]
+    Unvouched(String),
+    /// A founder has had all answers, and no leader.
+    #[error(
+        "this member may have lost a log, so it votes only for one that is as new as the newest of the other voters"
+    )]
+    BelowFloor,
+    /// The member stays out of its cluster.
+    #[error(
+        "etcdutl recover has replaced the cluster of this data directory by that of the member at {0}"
+    )]
+    Replaced(String),
+    /// The member goes on, because its cluster has a leader.
+    #[error(
+        "etcdutl recover has replaced the cluster of this data directory by that of the member at {0}, or was rehearsed there"
+    )]
+    Recovered(String),
+    /// A sole voter was rolled back.
+    #[error(
+        "this data directory lacks members that the member at {0} knows: it is from before the cluster grew"
+    )]
+    Outgrown(String),
+    /// The volumes are of different ages.
+    #[error(
+        "this volume was restored, and the member {0:x} may have a newer log, so this member does not lead"
+    )]
+    Restored(MemberId),
+    /// The member serves all the same.
+    #[error(
+        "--join leads to another cluster or origin at {0}, so clients may see different data and newcomers wait"
+    )]
+    Stranger(String),
+    /// With the I/O error.
+    #[error("cannot write the file member/orders: {0}")]
+    Unstored(String),
     /// The restore of the cluster is not complete.
     #[error("this member was restored, and reaches no quorum of restored members")]
     FewRestored,
@@ -105,12 +155,49 @@ impl Reason {
             ),
             Reason::FewVoters(..) => (
                 State::Quorum,
-                "Start the other members with their data. If that is lost for good, use etcdutl recover; see docs/recover/disaster-recovery.md",
+                "Start the other members with their data at their listed addresses. If they cannot return, run etcdutl recover on one machine; see docs/recover/disaster-recovery.md",
             ),
             Reason::Clone(_) => (
                 State::Move,
                 "Stop this process. Do not remove its ID from the cluster, because that is the ID of the real member. If this is the real member, stop the other process, and restart this one; see docs/recover/copies.md",
             ),
+            Reason::Unlisted(..) => (
+                State::Move,
+                "Start the other members at their listed addresses, or this one at its own. If that cannot give a quorum, or this is a drill, run etcdutl recover on one machine; see docs/recover/disaster-recovery.md",
+            ),
+            Reason::Relisted(_) => (
+                State::Move,
+                "Restart this member at the listed URLs, or run etcdctl member update again. At other URLs, it starts as a newcomer",
+            ),
+            Reason::Recovering => (
+                State::Quorum,
+                "Let etcdutl recover finish, or run it again; see docs/recover/disaster-recovery.md",
+            ),
+            Reason::Unvouched(_) | Reason::BelowFloor => (
+                State::Start,
+                "Start the other members. If this member has never run before, run etcdutl trust with its data directory; see docs/recover/copies.md",
+            ),
+            Reason::Replaced(_) => (
+                State::History,
+                "Stop this member, move its data directory away, and start it again. To keep this cluster instead, run etcdutl trust with the data directory of this member; see docs/recover/copies.md",
+            ),
+            Reason::Recovered(_) => (
+                State::History,
+                "This member goes on. After a rehearsal, stop the recovered cluster. After a real recovery, stop the members of this one, and start them empty",
+            ),
+            Reason::Outgrown(_) => (
+                State::History,
+                "Mount the current volume of this member. If that is lost, run etcdutl trust with the data directory of this member and that URL, which gives this data up. To keep this data instead, stop this member and run etcdutl recover; see docs/recover/copies.md",
+            ),
+            Reason::Restored(_) => (
+                State::History,
+                "Start that member. If its volume is lost, start it with an empty one, or run etcdutl trust with the data directory of this member; see docs/recover/kubernetes-copies.md",
+            ),
+            Reason::Stranger(_) => (
+                State::History,
+                "If the address is outdated, take it out of --join. Otherwise stop the members whose data is to be given up, and start them empty",
+            ),
+            Reason::Unstored(_) => (State::Join, "Check the disk of this member"),
             Reason::FewRestored => (
                 State::History,
                 "Restore the other members from the same snapshot, and start them. If this member was salvaged instead, stop it and run etcdutl recover; see docs/recover/disaster-recovery.md",

@@ -1,17 +1,9 @@
 //! The cluster's side of a rejoin: the membership changes that give a new ID to a member without its log.
 //!
-//! | step | change | undone if the old directory returns |
-//! |---|---|---|
-//! | 1 | The lost voter moves to a placeholder, and stays a voter. | yes |
-//! | 2 | Its successor is added as a learner at the real URLs. | yes |
-//! | 3 | When the successor and a quorum are current, the lost voter is removed. | the directory rejoins too |
-//! | 4 | The successor is promoted. | the directory rejoins too |
-//!
-//! No step updates a learner, because etcd before 3.7 then lists it as a voter. A lost learner is removed first, because the limit
-//! of learners may leave no room. That removal names the successor, which tells it from an operator's.
-//!
-//! Below the cluster version 3.7, a lost voter is removed first too, once a quorum of the others is current. When etcd 3.6 replays
-//! its log, it skips the move of a member that was removed later, refuses the successor for its URLs, and then panics.
+//! 1. When a quorum of the others is current, the lost member is removed. That entry names its successor, which tells it from an
+//!    operator's removal. So the old directory rejoins too if it returns.
+//! 2. The successor is added as a learner.
+//! 3. When it has caught up, it is promoted, unless the lost member was a learner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,8 +15,7 @@ use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
 use crate::answer::{Answer, Answers, Request, Running, running_at};
 use crate::history::has_published;
 use crate::succession::{
-    Entries, are_related, awaits_removal, is_vacated, placeholder, real_urls, returning_voter,
-    same_urls, unused_successor,
+    Entries, listed_predecessor, returning_voter, same_urls, unused_successor, urls_of,
 };
 
 /// What a member knows about its connection to another one.
@@ -58,8 +49,6 @@ pub struct Facts<'a> {
 /// One change of the membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Give a member these peer URLs.
-    Move(MemberId, Vec<String>),
     /// Add this learner.
     Add(Member),
     /// Remove a member, and name its successor if no other entry keeps its place.
@@ -81,13 +70,6 @@ impl Change {
     /// The entry for raft, without a request ID.
     pub fn encode(&self) -> ConfChange {
         let (kind, node_id, context) = match self {
-            Change::Move(id, urls) => {
-                let member = Member {
-                    is_learner: false,
-                    ..learner(*id, urls)
-                };
-                (ConfChangeType::ConfChangeUpdateNode, *id, member.to_json())
-            }
             Change::Add(new) => (
                 ConfChangeType::ConfChangeAddLearnerNode,
                 new.id,
@@ -177,11 +159,6 @@ impl Refusal {
     }
 }
 
-/// Whether the membership records an unfinished rejoin.
-pub fn is_under_way(cluster: &Cluster) -> bool {
-    cluster.voters().any(is_vacated) || returning_voter(cluster).is_some()
-}
-
 /// Returns the URLs whose answers a decision needs. A request cannot add a URL that the membership does not record.
 pub fn urls_to_ask(
     cluster: &Cluster,
@@ -189,12 +166,12 @@ pub fn urls_to_ask(
     request: Option<&Request>,
 ) -> Vec<String> {
     let leader = other_leader.and_then(|id| cluster.member(id));
-    let mut urls = leader.map(real_urls).unwrap_or_default();
+    let mut urls = urls_of(leader);
     if let Some(request) = request.filter(|request| check_known(cluster, request).is_ok()) {
         urls.extend_from_slice(&request.peer_urls);
     }
     if !urls.is_empty() {
-        urls.extend(returning_voter(cluster).into_iter().flat_map(real_urls));
+        urls.extend(urls_of(returning_voter(cluster)));
     }
     urls
 }
@@ -273,28 +250,16 @@ pub(crate) fn replace(facts: &Facts<'_>, request: &Request) -> Result<Option<Cha
         };
     }
     check_learner_limit(cluster)?;
-    let may_move = (cluster.version).is_none_or(|version| (version.major, version.minor) >= (3, 7));
-    Ok(Some(
-        match (entries.holder, entries.vacated, entries.named) {
-            // An operator has promoted the successor early, and both IDs are lost.
-            (Some(lost), Some(_), _) => Change::Remove(lost.id, None),
-            (Some(lost), None, _) if !may_move => {
-                facts.check_quorum(|id| facts.is_current(id))?;
-                let named = Member {
-                    name: request.name.clone(),
-                    ..learner(unused_successor(cluster, lost.id, true), urls)
-                };
-                Change::Remove(lost.id, Some(named))
-            }
-            (Some(lost), None, _) => {
-                Change::Move(lost.id, urls.iter().map(|url| placeholder(url)).collect())
-            }
-            (None, Some(lost), _) => {
-                Change::Add(learner(unused_successor(cluster, lost.id, true), urls))
-            }
-            (None, None, named) => Change::Add(learner(named.ok_or(Refusal::Unknown)?.id, urls)),
-        },
-    ))
+    let Some(lost) = entries.holder else {
+        let named = entries.named.ok_or(Refusal::Unknown)?;
+        return Ok(Some(Change::Add(learner(named.id, urls))));
+    };
+    facts.check_quorum(|id| facts.is_current(id) || injected_bug!("remove-without-quorum"))?;
+    let named = Member {
+        name: request.name.clone(),
+        ..learner(unused_successor(cluster, lost.id, true), urls)
+    };
+    Ok(Some(Change::Remove(lost.id, Some(named))))
 }
 
 pub(crate) fn check_downgrade(cluster: &Cluster) -> Result<(), Refusal> {
@@ -329,12 +294,11 @@ pub(crate) fn remove_learner(
     urls: &[String],
 ) -> Change {
     let votes = returning_voter(cluster) == Some(lost);
-    let has_voter = Entries::at(cluster, urls).iter().any(|m| !m.is_learner);
-    let named = (!has_voter).then(|| Member {
+    let named = Member {
         name: name.to_owned(),
         ..learner(unused_successor(cluster, lost.id, votes), urls)
-    });
-    Change::Remove(lost.id, named)
+    };
+    Change::Remove(lost.id, Some(named))
 }
 
 /// Decides the next step of the rejoins that the membership records. These steps need no request.
@@ -342,47 +306,25 @@ pub(crate) fn remove_learner(
 /// # Errors
 /// What the rejoin waits for.
 pub fn advance(facts: &Facts<'_>) -> Result<Step, Refusal> {
-    let cluster = facts.cluster;
-    let has_caught_up = |member: &Member| {
-        // A follower knows the progress only from the statement. It must not take the leadership during a transfer.
-        let role = member
-            .peer_urls
-            .iter()
-            .find_map(|url| match facts.answers.get(url)? {
-                Answer::Running(it) => it.role(),
-                _ => None,
-            });
-        let is_applying = role.is_none_or(|role| role.leader.is_some());
-        (is_applying && has_published(member) && facts.is_current(member.id))
-            || injected_bug!("remove-before-catch-up")
+    let Some(new) = returning_voter(facts.cluster) else {
+        return Ok(Step::Done);
     };
-    let mut outcome = Ok(Step::Done);
-    if let Some(new) = returning_voter(cluster).filter(|new| !awaits_removal(cluster, new.id)) {
-        if has_caught_up(new) {
-            return facts.step_for(Change::Promote(new.id));
-        }
-        outcome = Err(Refusal::Behind(new.peer_urls.join(",")));
+    // A follower knows the progress only from the statement. It must not take the leadership during a transfer.
+    let role = (new.peer_urls.iter()).find_map(|url| match facts.answers.get(url)? {
+        Answer::Running(it) => it.role(),
+        _ => None,
+    });
+    let is_applying = role.is_none_or(|role| role.leader.is_some());
+    if !(is_applying && has_published(new) && facts.is_current(new.id)) {
+        return Err(Refusal::Behind(new.peer_urls.join(",")));
     }
-    for lost in cluster.voters().filter(|voter| is_vacated(voter)) {
-        let urls = real_urls(lost);
-        let has_returned = facts.is_current(lost.id);
-        let holder = Entries::at(cluster, &urls).holder;
-        match holder.filter(|holder| are_related(holder.id, lost.id)) {
-            None if has_returned && holder.is_none() => {
-                return facts.step_for(Change::Move(lost.id, urls));
-            }
-            Some(new) if has_returned => {
-                facts.check_quorum(|id| id != new.id && facts.is_current(id))?;
-                return facts.step_for(Change::Remove(new.id, None));
-            }
-            Some(new) if has_caught_up(new) => {
-                facts.check_quorum(|id| facts.is_current(id))?;
-                return facts.step_for(Change::Remove(lost.id, None));
-            }
-            _ => outcome = Err(Refusal::Behind(urls.join(","))),
+    match listed_predecessor(facts.cluster, new.id) {
+        None => facts.step_for(Change::Promote(new.id)),
+        Some(lost) => {
+            facts.check_quorum(|id| id != lost.id && facts.is_current(id))?;
+            facts.step_for(Change::Remove(lost.id, None))
         }
     }
-    outcome
 }
 
 impl Facts<'_> {
@@ -396,13 +338,12 @@ impl Facts<'_> {
 
     /// The statement of another member, if it runs at the URLs that the membership lists.
     pub fn statement_of(&self, id: MemberId) -> Option<&Running> {
-        let urls = real_urls(self.cluster.member(id)?);
-        let running =
-            running_at(self.answers, &urls).filter(|it| it.is_member(self.cluster.id, id));
+        let urls = &self.cluster.member(id)?.peer_urls;
+        let running = running_at(self.answers, urls).filter(|it| it.is_member(self.cluster.id, id));
         running.filter(|it| {
             it.joiner
                 .as_ref()
-                .is_none_or(|it| same_urls(&it.peer_urls, &urls))
+                .is_none_or(|it| same_urls(&it.peer_urls, urls))
         })
     }
 
@@ -427,7 +368,7 @@ impl Facts<'_> {
             return Ok(Step::Propose(change));
         }
         let leader = self.leader.and_then(|id| self.cluster.member(id));
-        let urls = leader.map(real_urls).unwrap_or_default();
+        let urls = urls_of(leader);
         let is_voter = self.cluster.voters().any(|voter| voter.id == self.id);
         match running_at(self.answers, &urls).filter(|leader| leader.role().is_none()) {
             Some(_) if change == Change::Promote(self.id) => Ok(Step::AskForPromotion(urls)),

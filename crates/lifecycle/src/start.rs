@@ -10,11 +10,11 @@ use crate::answer::{Answer, Answers, Request, Running, running_at};
 use crate::directory::Identity;
 use crate::flags::{Flags, token_digest};
 use crate::history::{EMPTY_REVISION, History, has_begun, has_published};
-use crate::succession::{Entries, are_related, real_urls, returning_voter, same_urls};
+use crate::succession::{Entries, are_related, returning_voter, same_urls, urls_of};
 use crate::wait::{State, Wait};
 
-/// A running member connects to an absent one at least twice in this time.
-pub const LISTEN_TIME: std::time::Duration = std::time::Duration::from_secs(1);
+/// A running member connects to an absent one at least twice in this time. A member of etcd needs as long on average to elect itself.
+pub const LISTEN_TIME: std::time::Duration = std::time::Duration::from_millis(550);
 
 /// A data directory without a usable log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +23,8 @@ pub enum Directory {
     Empty,
     /// It has been in use. Another program leaves no identity.
     Used(Option<Identity>),
+    /// It is promised to the recovery that has made the cluster in the answers.
+    Recovered,
 }
 
 /// What the member does next.
@@ -65,9 +67,6 @@ pub enum Obstacle {
     /// The member does not choose between clusters.
     #[error("the members at {0} and {1} have different origins or cluster IDs")]
     TwoHistories(String, String),
-    /// The member does not choose between a cluster and its copy.
-    #[error("the members at {0} and {1} belong to two clusters with one ID, and each has a leader")]
-    Twins(String, String),
     /// The files may be the only copy of another history.
     #[error("the data directory has another origin or cluster ID than the member at {0}")]
     OtherDirectory(String),
@@ -121,9 +120,6 @@ impl Obstacle {
             Obstacle::TwoHistories(..) => {
                 "Stop the members whose data is to be given up; see docs/recover/disaster-recovery.md"
             }
-            Obstacle::Twins(..) => {
-                "Stop the copy of the cluster, or take its addresses out of --join; see docs/recover/copies.md"
-            }
             Obstacle::OtherDirectory(_) => {
                 "Check --data-dir. To give this data up, move the directory away"
             }
@@ -145,7 +141,9 @@ impl Obstacle {
             Obstacle::LostLog(_) => {
                 "Mount the volume of this member. If its data is lost, run etcdctl member remove with that ID, and this member joins. If the quorum is lost too, see docs/recover/disaster-recovery.md"
             }
-            Obstacle::Closed(_) => "Restart the members of the cluster with --join, one at a time",
+            Obstacle::Closed(_) => {
+                "Restart the members of the cluster with --join, one at a time. If this member has a new address, run etcdctl member update instead"
+            }
             Obstacle::Spare(_) => {
                 "Nothing is needed: a spare takes the seat of a voter that is dead or has left. To let it vote beside them, run etcdctl cluster resize"
             }
@@ -189,8 +187,7 @@ fn sources(answers: &Answers) -> impl Iterator<Item = Source<'_>> {
 
 /// Returns the URLs of the members that the answers name and that have not been asked. The flags may list only some members.
 pub fn further_urls(own_urls: &[String], answers: &Answers) -> Vec<String> {
-    let named =
-        sources(answers).flat_map(|(_, running)| running.cluster.voters().flat_map(real_urls));
+    let named = sources(answers).flat_map(|(_, running)| urls_of(running.cluster.voters()));
     named
         .filter(|url| !own_urls.contains(url) && !answers.contains_key(url))
         .collect()
@@ -204,7 +201,7 @@ pub fn decide(flags: &Flags, directory: Directory, answers: &Answers) -> Step {
         .find(|(_, it)| it.history.is_restored() && it.cluster.id == flags.listed.id)
         .map(|(url, _)| Obstacle::Restored(url.clone()));
     let newest = newest_list(answers);
-    let is_other = |it: &&Member| flags.is_witness && !same_urls(&real_urls(it), flags.own_urls());
+    let is_other = |it: &&Member| flags.is_witness && !same_urls(&it.peer_urls, flags.own_urls());
     if let Some(other) = newest.iter().flat_map(Cluster::witnesses).find(is_other) {
         return Step::End(Obstacle::SecondWitness(other.plain_name().to_owned()));
     }
@@ -302,7 +299,7 @@ pub(crate) fn enter(
         _ if survey.has_used(holder.id) => true,
         Directory::Used(Some(own)) => own.member_id == holder.id,
         Directory::Used(None) => !holder.is_learner,
-        Directory::Empty => false,
+        Directory::Empty | Directory::Recovered => false,
     };
     if let Some(unused) = holder.filter(|holder| !is_lost(holder)) {
         let identity = Identity {
@@ -364,7 +361,7 @@ impl<'a> Survey<'a> {
 
     /// The statement of a member, if it runs in this cluster under its ID.
     fn statement_of(&self, member: &Member) -> Option<&'a Running> {
-        let running = running_at(self.answers, &real_urls(member))?;
+        let running = running_at(self.answers, &member.peer_urls)?;
         let is_counted = self
             .members
             .iter()
@@ -420,7 +417,7 @@ impl<'a> Survey<'a> {
         let cluster = &self.newest.1.cluster;
         let tokens = || self.members.iter().filter_map(|(_, it)| it.role()?.token);
         let is_derived =
-            |m: &Member| are_related(member_id(&real_urls(m), &flags.token, None), m.id);
+            |m: &Member| are_related(member_id(&m.peer_urls, &flags.token, None), m.id);
         token_digest(&flags.token, flags.is_new).is_some_and(|own| {
             flags.listed.id != cluster.id
                 && tokens().next().is_some()
@@ -435,7 +432,7 @@ impl<'a> Survey<'a> {
             !m.is_witness() && self.statement_of(m).is_some_and(|it| it.role().is_some())
         };
         let voters = self.newest.1.cluster.voters();
-        let urls: Vec<String> = voters.filter(is_able).flat_map(real_urls).collect();
+        let urls = urls_of(voters.filter(is_able));
         (!urls.is_empty())
             .then_some(urls)
             .ok_or(Obstacle::NoProgram)
@@ -489,7 +486,7 @@ pub(crate) fn is_removal_confirmed(
         .filter_map(|voter| newest.unwrap_or(cluster).member(voter.id))
         .filter(|voter| !refusing.contains(&voter.id))
         .filter(|voter| {
-            !running_at(answers, &real_urls(voter)).is_some_and(|it| has_removed(it, own))
+            !running_at(answers, &voter.peer_urls).is_some_and(|it| has_removed(it, own))
         });
     (newest.is_some() || !refusing.is_empty()) && unaware.count() <= remaining().count() / 2
 }
@@ -500,7 +497,7 @@ pub fn after_removal(own: Identity, own_urls: &[String], answers: &Answers) -> O
     let mut entries = Entries::at(&newest.cluster, own_urls).iter();
     // etcd does not know a successor that a removal has named. A voter of Ferrite that is silent or behind may.
     let is_etcd = |voter: &Member| {
-        running_at(answers, &real_urls(voter)).is_some_and(|it| it.role().is_none())
+        running_at(answers, &voter.peer_urls).is_some_and(|it| it.role().is_none())
     };
     let may_miss_successor = newest.role().is_none() && !newest.cluster.voters().all(is_etcd);
     match entries.any(|entry| are_related(entry.id, own.member_id))

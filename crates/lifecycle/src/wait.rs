@@ -81,8 +81,10 @@ pub enum Topic {
     Rejoin,
     /// A member with another history.
     History,
-    /// A member that joins or moves.
+    /// A member that joins, or stays out of its cluster.
     Join,
+    /// A founder that may have lost its log.
+    Founder,
     /// A write of the file `orders`.
     Record,
     /// An election that cannot succeed.

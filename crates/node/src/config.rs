@@ -119,10 +119,7 @@ impl JoinConfig {
                     .to_owned()
             })
             .collect();
-        format!(
-            "{:x}",
-            ferrite_lifecycle::join::addresses::address_of(&urls)
-        )
+        format!("{:x}", ferrite_lifecycle::flags::urls_digest(&urls))
     }
 }
 

@@ -84,14 +84,6 @@ pub trait Handler: Send + Sync + 'static {
     fn admits_address(&self, _from: MemberId, _introduction: &str, _urls: &str) -> bool {
         true
     }
-    /// Whether requests to this member must be refused unless it knows the rules for members at a new URL.
-    fn has_moved_for(&self, _to: MemberId) -> bool {
-        false
-    }
-    /// Whether this member knows those rules.
-    fn admits_movers(&self) -> bool {
-        false
-    }
     /// Why this member refuses all streams and messages at the moment.
     fn refusal(&self) -> Option<&'static str> {
         None

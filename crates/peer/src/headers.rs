@@ -14,8 +14,6 @@ pub(crate) const CLUSTER_ID: &str = "x-etcd-cluster-id";
 pub(crate) const PEER_URLS: &str = "x-peerurls";
 pub(crate) const RAFT_TO: &str = "x-raft-to";
 pub(crate) const INTRODUCTION: &str = "x-ferrite-introduction";
-/// A request from or to a member at a new URL adds this to the cluster ID. Any program that would count it at once then refuses the request.
-pub(crate) const MOVED: &str = "-moved";
 
 /// The two errors with status 412. Both sides recognize them by their text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -51,11 +49,7 @@ pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
 }
 
 /// Checks the version, then the cluster ID. Logs a refusal.
-pub(crate) fn check(
-    config: &Config,
-    headers: &HeaderMap,
-    admits_movers: bool,
-) -> Result<(), Incompatible> {
+pub(crate) fn check(config: &Config, headers: &HeaderMap) -> Result<(), Incompatible> {
     let remote = major_minor(headers, SERVER_VERSION);
     let remote_min = major_minor(headers, MIN_CLUSTER_VERSION);
     let local = parse_major_minor(&config.server_version).unwrap_or((3, 7));
@@ -86,13 +80,7 @@ pub(crate) fn check(
         );
         return Err(Incompatible::Version);
     }
-    let id = text(headers, CLUSTER_ID);
-    if id
-        .strip_suffix(MOVED)
-        .filter(|_| admits_movers)
-        .unwrap_or(id)
-        != hex(config.cluster_id)
-    {
+    if text(headers, CLUSTER_ID) != hex(config.cluster_id) {
         tracing::warn!(
             "local-member-id" = hex(config.member_id),
             "local-member-cluster-id" = hex(config.cluster_id),

@@ -13,7 +13,7 @@ use crate::config::{Config, Handler, ReceiveError};
 use crate::conn::Connector;
 use crate::contact::Contact;
 use crate::format::{hex, type_name};
-use crate::headers::{CLUSTER_ID, MOVED, OwnHeaders};
+use crate::headers::OwnHeaders;
 use crate::pools::Pools;
 use crate::queue::{PipelineQueue, Queued};
 use crate::shared_task::SharedTask;
@@ -119,15 +119,7 @@ impl Peer {
         url: &PeerUrl,
         path: &str,
     ) -> http::request::Builder {
-        let mut builder = self.core.headers.request(method, url, path);
-        if self.core.handler.has_moved_for(self.id)
-            && let (Some(headers), Ok(id)) = (
-                builder.headers_mut(),
-                (hex(self.core.config.cluster_id) + MOVED).parse(),
-            )
-        {
-            headers.insert(CLUSTER_ID, id);
-        }
+        let builder = self.core.headers.request(method, url, path);
         match self.core.handler.introduction(self.id) {
             Some(text) => builder.header(crate::headers::INTRODUCTION, text.into_bytes()),
             None => builder,

@@ -367,7 +367,7 @@ impl Server {
 
     fn check(&self, headers: &HeaderMap) -> Result<(), Refusal> {
         let core = &self.transport.shared.core;
-        headers::check(&core.config, headers, core.handler.admits_movers())
+        headers::check(&core.config, headers)
             .map_err(|e| refusal(StatusCode::PRECONDITION_FAILED, &e.to_string()))?;
         if let Some(reason) = core.handler.refusal() {
             return Err(refusal(StatusCode::PRECONDITION_FAILED, reason));

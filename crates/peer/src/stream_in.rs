@@ -22,8 +22,9 @@ use crate::url::PeerUrl;
 
 /// Shortest interval between two connection attempts.
 const REDIAL_MIN: Duration = Duration::from_millis(100);
-/// Longest interval between two attempts. It limits how long a recovered member is without streams.
-const REDIAL_MAX: Duration = Duration::from_millis(500);
+/// Longest interval between two attempts. It limits how long a recovered member is without streams, and how long an empty one
+/// must listen to learn that it has a cluster.
+const REDIAL_MAX: Duration = Duration::from_millis(250);
 /// Most bytes of an error text read from a peer.
 const ERROR_BODY: usize = 64 << 10;
 

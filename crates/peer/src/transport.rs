@@ -39,19 +39,7 @@ struct Members {
     remotes: BTreeMap<MemberId, Arc<Peer>>,
     /// The URLs of the peers in the membership.
     listed: BTreeMap<MemberId, Vec<String>>,
-    /// The URLs that are used instead.
-    routes: BTreeMap<MemberId, Vec<String>>,
     stopped: bool,
-}
-
-impl Members {
-    fn urls_of(&self, id: MemberId) -> Option<&Vec<String>> {
-        self.routes.get(&id).or(self.listed.get(&id))
-    }
-
-    fn parsed_urls_of(&self, id: MemberId) -> Vec<Arc<PeerUrl>> {
-        url::parse_all(self.urls_of(id).map_or(&[], Vec::as_slice))
-    }
 }
 
 pub(crate) struct Shared {
@@ -233,8 +221,7 @@ impl Transport {
             return;
         }
         members.listed.insert(id, urls.to_vec());
-        let parsed = members.parsed_urls_of(id);
-        let peer = start_peer(core.clone(), id, parsed, counters, false);
+        let peer = start_peer(core.clone(), id, url::parse_all(urls), counters, false);
         members.peers.insert(id, peer);
         if let Some(remote) = members.remotes.remove(&id) {
             // The new member's first proposal may still be queued there.
@@ -340,7 +327,7 @@ impl Transport {
             {
                 return;
             }
-            peer.picker.update(members.parsed_urls_of(id));
+            peer.picker.update(url::parse_all(urls));
         }
         peer.status.poke();
         tracing::info!(
@@ -349,33 +336,6 @@ impl Transport {
             "updated-remote-peer-urls" = ?urls,
             "updated remote peer"
         );
-    }
-
-    /// Sets the URLs that are used instead of those in the membership. The streams of a member whose URLs change end, because they
-    /// may lead to another process with its ID.
-    pub fn set_routes(&self, routes: BTreeMap<MemberId, Vec<String>>) {
-        let mut members = self.shared.members.write();
-        let has_changed = |id| routes.get(&id).or(members.listed.get(&id)) != members.urls_of(id);
-        let changed: Vec<Arc<Peer>> = members
-            .peers
-            .values()
-            .filter(|it| has_changed(it.id))
-            .cloned()
-            .collect();
-        members.routes = routes;
-        for old in &changed {
-            tracing::info!("remote-peer-id" = hex(old.id), "remote-peer-urls" = ?members.urls_of(old.id).cloned().unwrap_or_default(), "connecting to a member at other URLs");
-            let new = start_peer(
-                old.core.clone(),
-                old.id,
-                members.parsed_urls_of(old.id),
-                old.counters.clone(),
-                false,
-            );
-            members.peers.insert(old.id, new);
-        }
-        drop(members);
-        changed.iter().for_each(|old| old.stop());
     }
 
     /// IDs of the known members, in ascending order.

@@ -87,59 +87,6 @@ impl fmt::Display for MajorityConfig {
     }
 }
 
-/// Members that may have forgotten votes and entries. They count in no majority, but all voters together are a quorum.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Unconfirmed {
-    /// Their IDs.
-    pub ids: BTreeSet<MemberId>,
-    /// The members that may have become voters, and without which all voters are no such quorum.
-    pub new_voters: BTreeSet<MemberId>,
-}
-
-impl Unconfirmed {
-    /// Like [`JointConfig::committed_index`].
-    pub fn committed_index<P: Copy + Ord + From<u64>>(
-        &self,
-        voters: &JointConfig,
-        acked: impl Fn(MemberId) -> Option<P>,
-    ) -> P {
-        if self.ids.is_empty() {
-            return voters.committed_index(acked);
-        }
-        let by_all = voters
-            .ids()
-            .union(&self.new_voters)
-            .map(|id| acked(*id).unwrap_or(P::from(0)))
-            .min();
-        let by_majority =
-            voters.committed_index(|id| acked(id).filter(|_| !self.ids.contains(&id)));
-        by_majority.max(by_all.unwrap_or(P::from(0)))
-    }
-
-    /// Like [`JointConfig::vote_result`].
-    #[must_use]
-    pub fn vote_result(
-        &self,
-        voters: &JointConfig,
-        votes: &BTreeMap<MemberId, bool>,
-    ) -> VoteResult {
-        let wins = |missing: bool| {
-            self.committed_index(voters, |id| {
-                Some(u64::from(*votes.get(&id).unwrap_or(&missing)))
-            }) > 0
-        };
-        if self.ids.is_empty() {
-            voters.vote_result(votes)
-        } else if wins(false) {
-            VoteResult::Won
-        } else if wins(true) {
-            VoteResult::Pending
-        } else {
-            VoteResult::Lost
-        }
-    }
-}
-
 /// The voters: one majority or, during a joint change, the incoming and the outgoing one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JointConfig {

@@ -307,20 +307,10 @@ impl<S: Storage> RawNode<S> {
         self.raft.campaign_delay = ticks;
     }
 
-    /// Sets the members that count in no majority.
-    pub fn set_unconfirmed(&mut self, unconfirmed: crate::quorum::Unconfirmed) {
-        self.raft.set_unconfirmed(unconfirmed);
-    }
-
     /// Commits the changes of the membership up to an entry that another member has applied, if the log holds that entry.
     /// A leader commits only by its own count.
     pub fn learn_commit(&mut self, (term, index): (Term, LogIndex)) {
         self.raft.learn_commit((term, index));
-    }
-
-    /// Forgets the vote and the acknowledgements of another member, because a different process has taken its ID.
-    pub fn forget_member(&mut self, id: MemberId) {
-        self.raft.forget_member(id);
     }
 
     /// Allows or forbids this member to campaign and lead. Forbidding it takes effect at once: a candidate gives up

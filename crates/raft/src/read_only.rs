@@ -11,7 +11,7 @@ use ferrite_proto::raftpb::Message;
 use ferrite_proto::{LogIndex, MemberId};
 
 use crate::config::ReadOnlyOption;
-use crate::quorum::{JointConfig, Unconfirmed};
+use crate::quorum::JointConfig;
 
 /// A read request, with the commit index at its arrival.
 #[derive(Clone, Debug)]
@@ -66,20 +66,12 @@ impl ReadOnly {
         }
     }
 
-    pub(crate) fn forget_ack(&mut self, from: MemberId) {
-        self.acks.remove(&from);
-    }
-
     /// Removes and returns the reads that are confirmed.
-    pub(crate) fn take_confirmed(
-        &mut self,
-        voters: &JointConfig,
-        unconfirmed: &Unconfirmed,
-    ) -> Vec<WaitingRead> {
+    pub(crate) fn take_confirmed(&mut self, voters: &JointConfig) -> Vec<WaitingRead> {
         if self.waiting.is_empty() {
             return Vec::new();
         }
-        let position = unconfirmed.committed_index(voters, |id| self.acks.get(&id).copied());
+        let position = voters.committed_index(|id| self.acks.get(&id).copied());
         let n = position.min(self.end()).saturating_sub(self.confirmed);
         self.confirmed += n;
         self.waiting.drain(..n as usize).collect()
@@ -116,20 +108,13 @@ mod tests {
         reads.add(LogIndex(9), Message::default());
         let second = reads.heartbeat_context();
         reads.receive_ack(MemberId(1), &second);
-        assert!(
-            reads
-                .take_confirmed(&three(), &Unconfirmed::default())
-                .is_empty()
-        );
+        assert!(reads.take_confirmed(&three()).is_empty());
         reads.receive_ack(MemberId(2), &first);
         let index = |reads: Vec<WaitingRead>| reads.iter().map(|r| r.index).collect::<Vec<_>>();
-        assert_eq!(
-            index(reads.take_confirmed(&three(), &Unconfirmed::default())),
-            [LogIndex(7)]
-        );
+        assert_eq!(index(reads.take_confirmed(&three())), [LogIndex(7)]);
         reads.receive_ack(MemberId(3), &second);
         assert_eq!(
-            index(reads.take_confirmed(&three(), &Unconfirmed::default())),
+            index(reads.take_confirmed(&three())),
             [LogIndex(8), LogIndex(9)]
         );
         assert!(reads.heartbeat_context().is_empty());
@@ -142,16 +127,9 @@ mod tests {
         reads.receive_ack(MemberId(1), &[1, 0, 0]);
         reads.receive_ack(MemberId(2), &u64::MAX.to_le_bytes());
         reads.receive_ack(MemberId(3), b"anything at all");
+        assert!(reads.take_confirmed(&three()).is_empty());
         assert!(
-            reads
-                .take_confirmed(&three(), &Unconfirmed::default())
-                .is_empty()
-        );
-        assert!(
-            reads
-                .take_confirmed(&JointConfig::default(), &Unconfirmed::default())
-                .len()
-                == 1,
+            reads.take_confirmed(&JointConfig::default()).len() == 1,
             "nobody to ask"
         );
     }

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use ferrite_lifecycle::history::History;
 use ferrite_lifecycle::machine::Call;
 use ferrite_lifecycle::observation::Observation;
-use ferrite_lifecycle::succession::real_urls;
 use ferrite_node::Config;
 use ferrite_node::background::versions::MEMBER_REQUEST_TIMEOUT;
 use ferrite_proto::MemberId;
@@ -65,7 +64,10 @@ pub async fn confirm(
     headers: &HeaderMap,
     member_id: MemberId,
 ) -> Result<(), Unconfirmed> {
-    let urls = seen.cluster.member(member_id).map(real_urls);
+    let urls = seen
+        .cluster
+        .member(member_id)
+        .map(|it| it.peer_urls.clone());
     let history: History = serde_json::from_str(text(headers, HISTORY_HEADER)).unwrap_or_default();
     if history.contradicts(seen.identity.history) {
         return Err(Unconfirmed::OtherHistory(member_id));

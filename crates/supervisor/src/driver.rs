@@ -25,7 +25,7 @@ pub trait Host {
     fn observe(&self) -> Observation;
     /// The time since any fixed moment.
     fn now(&self) -> Duration;
-    /// Tells the transport and raft what the gate allows.
+    /// Tells raft what the gate allows.
     fn follow(&self, gate: &Gate);
     /// [`Action::End`].
     fn end(&self);
@@ -46,10 +46,6 @@ pub trait Host {
     async fn confirm_leadership(&self) -> Result<(), Failure>;
     /// [`Action::Pause`].
     async fn pause(&self);
-    /// The URL in an order of `etcdutl trust` that stands.
-    async fn trusted(&self) -> Option<String>;
-    /// [`Action::ConfirmTrust`].
-    async fn confirm_trust(&self);
 }
 
 impl Supervisor {
@@ -73,8 +69,7 @@ impl Supervisor {
             };
             match action {
                 Action::Search(search, goal) => {
-                    let found = host.search(*search, goal).await;
-                    next = Some(Event::Searched(found, host.trusted().await));
+                    next = Some(Event::Searched(host.search(*search, goal).await));
                 }
                 Action::Ask(task, urls) => {
                     let answers = host.ask(&urls, task.goal).await;
@@ -89,7 +84,6 @@ impl Supervisor {
                 Action::Store => next = Some(Event::Stored(host.store().await)),
                 Action::ConfirmLeadership => host.confirm_leadership().await?,
                 Action::Pause => host.pause().await,
-                Action::ConfirmTrust => host.confirm_trust().await,
                 Action::End => host.end(),
                 Action::Deny(failure) => return Err(failure),
             }
@@ -134,7 +128,7 @@ impl Supervisor {
     /// Returns the orders that this member and the connected ones know.
     pub async fn newest_orders(&self, host: &impl Host) -> Orders {
         let (answers, seen) = (
-            self.ask_connected(host, LogIndex::ZERO).await,
+            Self::ask_connected(host, LogIndex::ZERO).await,
             host.observe(),
         );
         self.tell(|it| it.note_orders(&seen, &answers));
@@ -151,7 +145,7 @@ impl Supervisor {
         id: MemberId,
         goal: LogIndex,
     ) -> Result<(departure::Step, bool, AppliedPosition), departure::Refusal> {
-        let (answers, seen) = (self.ask_connected(host, goal).await, host.observe());
+        let (answers, seen) = (Self::ask_connected(host, goal).await, host.observe());
         let ((step, has_answered), (term, index)) = (
             Machine::decide_departure(&seen, &answers, goal, id)?,
             seen.applied,
@@ -159,9 +153,8 @@ impl Supervisor {
         Ok((step, has_answered, AppliedPosition { term, index }))
     }
 
-    async fn ask_connected(&self, host: &impl Host, goal: LogIndex) -> Answers {
-        let seen = host.observe();
-        host.ask(&self.read(|it| it.connected_urls(&seen)), goal)
+    async fn ask_connected(host: &impl Host, goal: LogIndex) -> Answers {
+        host.ask(&Machine::connected_urls(&host.observe()), goal)
             .await
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use ferrite_datadir::history_file::HistoryFile;
 use ferrite_lifecycle::answer::adopted_history;
 use ferrite_lifecycle::observation::Observation;
-use ferrite_lifecycle::succession::real_urls;
+use ferrite_lifecycle::succession::urls_of;
 use ferrite_lifecycle::{Backoff, Reason, Topic, Wait};
 use ferrite_node::handle::history_filter::HistoryFilter;
 use ferrite_node::{Node, hex};
@@ -35,7 +35,7 @@ pub async fn adopt(
             .members
             .values()
             .filter(|it| it.id != seen.id());
-        let urls: Vec<String> = others.flat_map(real_urls).collect();
+        let urls = urls_of(others);
         let answers = questions::ask(supervisor.config(), &urls).await;
         if let Some(history) = adopted_history(&supervisor.statement(&seen), &answers) {
             let own = Arc::clone(&own);

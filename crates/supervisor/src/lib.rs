@@ -6,13 +6,14 @@
 //! | [`start`], [`start_thread`] | the attempts of a start |
 //! | [`driver`] | the one loop that executes the actions of a running member, witness or simulated member |
 //! | [`running`] | the disk, the network and the clock of that loop in a real process |
-//! | [`orders`], [`callers`] | the requests of operators and of other members |
+//! | [`orders`], [`callers`], `commands` | the requests of operators, of other members, and of `etcdutl` |
 //! | [`repair`], [`scrub`], [`log_scrub`] | damaged files |
 //! | [`comparison`] | data that differs from that of the other members |
 //! | [`witness`] | a voter without data |
 
 pub mod callers;
 mod changes;
+mod commands;
 pub mod comparison;
 mod credentials;
 pub mod driver;

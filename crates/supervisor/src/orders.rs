@@ -6,7 +6,6 @@ use std::time::Instant;
 use ferrite_lifecycle::join::departure::{self, Refusal};
 use ferrite_lifecycle::orders::{Done, Order, Orders, SIZES};
 use ferrite_lifecycle::rejoin::Step;
-use ferrite_lifecycle::succession::real_urls;
 use ferrite_node::{Config, Node};
 use ferrite_proto::MemberId;
 use futures_util::future::join_all;
@@ -335,7 +334,7 @@ async fn relay(
         .published()
         .cluster()
         .member(to)
-        .map(real_urls)
+        .map(|it| it.peer_urls.clone())
         .unwrap_or_default()
     {
         let reply = client

@@ -6,7 +6,6 @@ use std::time::Duration;
 use ferrite_apply::AppliedPosition;
 use ferrite_datadir::disk::Disk;
 use ferrite_datadir::history_file::HistoryFile;
-use ferrite_datadir::trust_file;
 use ferrite_lifecycle::Backoff;
 use ferrite_lifecycle::answer::Answers;
 use ferrite_lifecycle::gate::Gate;
@@ -143,9 +142,9 @@ impl Host for Process {
     }
 
     fn follow(&self, gate: &Gate) {
-        match &self.kind {
-            Kind::Member(node) => node.follow_gate(gate),
-            Kind::Witness(witness) => witness.transport.set_routes(gate.routes().clone()),
+        // A witness reads the gate at each message.
+        if let Kind::Member(node) = &self.kind {
+            node.follow_gate(gate);
         }
     }
 
@@ -187,20 +186,5 @@ impl Host for Process {
 
     async fn pause(&self) {
         tokio::time::sleep(self.supervisor.config().tick).await;
-    }
-
-    async fn trusted(&self) -> Option<String> {
-        // The rounds of a member that waits for nothing do not depend on its disk.
-        self.supervisor.view().waits.first()?;
-        let directory = self.supervisor.config().member_dir();
-        spawn_blocking(move || trust_file::read(&directory))
-            .await
-            .ok()?
-    }
-
-    async fn confirm_trust(&self) {
-        tracing::warn!("this member has accepted the command of etcdutl trust");
-        let directory = self.supervisor.config().member_dir();
-        let _stopping = spawn_blocking(move || trust_file::confirm(&directory)).await;
     }
 }

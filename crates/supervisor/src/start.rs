@@ -1,6 +1,7 @@
 //! The start of a member: attempts, each of which reads the data directory anew, until one gives a member that can run.
 
 mod bootstrap;
+mod force;
 mod promise;
 
 use std::sync::Arc;
@@ -8,17 +9,18 @@ use std::time::Duration;
 
 use ferrite_datadir::disk::Disk;
 use ferrite_datadir::fault_marker::Marker;
-use ferrite_datadir::files::FORCED_FILE;
 use ferrite_datadir::history_file::{HistoryFile, read_identity, wait_for_volumes};
 use ferrite_datadir::orders_file;
 use ferrite_lifecycle::answer::{Answer, Answers, Request};
 use ferrite_lifecycle::directory::{Force, Identity, Remedy, remedy};
 use ferrite_lifecycle::flags::Flags;
+use ferrite_lifecycle::join::place::Place;
+use ferrite_lifecycle::join::recovery::Consent;
 use ferrite_lifecycle::join::search::{Found, Search};
 use ferrite_lifecycle::machine::{Beginning, StartAction, Survey};
 use ferrite_lifecycle::record::Record;
 use ferrite_lifecycle::start::{self, Directory, Obstacle, Removal, Step};
-use ferrite_lifecycle::succession::{real_urls, returning_voter};
+use ferrite_lifecycle::succession::{returning_voter, urls_of};
 use ferrite_lifecycle::{Reason, Topic, Wait};
 use ferrite_membership::{Cluster, ClusterId};
 use ferrite_node::recovery::error::io;
@@ -29,6 +31,7 @@ use ferrite_node::recovery::{directories, lost_log, restored_log};
 use ferrite_node::{Config, RemoteCluster, StartError, hex};
 use ferrite_proto::MemberId;
 
+use self::force::force_of;
 use super::questions::Denial;
 use super::repair::{self, AtStart, Donors};
 use crate::scrub::set_to_now;
@@ -70,6 +73,8 @@ pub enum Attempt {
     Advanced,
     /// The same for a step that heals nothing: one of `--join`, or a wait for another process.
     Negotiated,
+    /// The member has the newest log of a recovery, and must make the new cluster of it.
+    Recovers(Consent),
     /// The member waits.
     Waits(Wait),
 }
@@ -121,37 +126,39 @@ impl Start<'_> {
 
     /// Tells the machine if the member is about to run.
     fn begin(&self, attempt: &Attempt) -> Result<(), StartError> {
-        let (history, applied) = match attempt {
-            Attempt::Started(it) => (
-                &it.history,
-                (it.applier.cluster(), it.applier.progress().index),
-            ),
-            Attempt::Witness(it) => (&it.history, (&it.record.cluster, it.record.committed().1)),
+        let (history, place, is_new) = match attempt {
+            Attempt::Started(it) => (&it.history, it.place(), !it.restarted),
+            Attempt::Witness(it) => (&it.history, it.place(), !it.remotes.is_empty()),
             _ => return Ok(()),
         };
-        let (identity, joins) = (history.identity(), self.config.join.is_some());
+        let (own, joins) = (place.identity, self.config.join.is_some());
         if joins {
             promise::release(self.disk, self.config)?;
         }
+        // With `--auto-rejoin`, a late founder begins with an empty log.
+        let is_listed = |it: Flags| it.is_new && it.listed.member(own.member_id).is_some();
         let beginning = Beginning {
-            identity,
-            applied,
+            place: &place,
+            is_new,
+            is_founder: !joins
+                && !own.history.is_restored()
+                && (history.is_untouched() || flags_of(self.config).is_ok_and(is_listed)),
             is_forced: history.is_forced(),
-            record: self.read_record(Some(identity))?,
+            record: self.read_record(Some(own))?,
             now: self.members.now(),
         };
         self.supervisor.set_history_file(history);
         self.supervisor.tell(|it| it.started(beginning));
         if joins {
-            // No member may learn of this address before the directory records it. The first round reports a failure.
+            // The next start needs the address while the log does not name this member. The first round reports a failure.
             let _repeated = self.supervisor.write_record(self.disk);
         }
         Ok(())
     }
 
-    /// The record of `--join` for this member's cluster.
+    /// The record for this member's cluster.
     fn read_record(&self, identity: Option<Identity>) -> Result<Record, StartError> {
-        let Some(own) = identity.filter(|_| self.config.join.is_some()) else {
+        let Some(own) = identity else {
             return Ok(Record::default());
         };
         let directory = self.config.member_dir();
@@ -167,8 +174,11 @@ impl Start<'_> {
 
     fn attempt_pinned(&self) -> Result<Attempt, StartError> {
         let (disk, config) = (self.disk, self.config);
-        restored_log::move_to_wal_dir(disk, config)?;
         let (marker, force) = force_of(disk, config)?;
+        if force == Force::Ordered {
+            self.check_force()?;
+        }
+        restored_log::move_to_wal_dir(disk, config)?;
         let attempt = if self.has_log()? {
             self.with_log(force)
         } else if config.maintenance.auto_rejoin
@@ -209,6 +219,12 @@ impl Start<'_> {
         let is_first = self.supervisor.starting().is_none();
         let identity = (config.join.as_ref())
             .and_then(|_| read_identity(self.disk, &config.directory()).ok()?);
+        if let Some(own) = identity {
+            let record = self.read_record(identity)?;
+            if self.supervisor.read(|it| it.is_outside(own, record)) {
+                return self.without_log(Directory::Used(identity), None);
+            }
+        }
         self.supervisor.tell(|it| it.found_log(identity));
         let wait = wait_for_volumes(self.disk, &config.directory());
         if let Some(wait) = wait.map_err(io("read the history file in", &config.wal_dir()))? {
@@ -229,22 +245,42 @@ impl Start<'_> {
             false => recover::recover_on(self.disk, &config, None)
                 .map(|it| Attempt::Started(Box::new(it))),
         };
-        // This process holds the lock of its directory, so a member that answers its call runs on another directory.
-        let wait = match &attempt {
-            Ok(Attempt::Started(it)) => self.call_itself(&it.history, &it.newest_membership()),
-            Ok(Attempt::Witness(it)) => self.call_itself(&it.history, &it.record.cluster),
-            _ => None,
+        let place = match &attempt {
+            Ok(Attempt::Started(it)) => it.place(),
+            Ok(Attempt::Witness(it)) => it.place(),
+            _ => return attempt.or_else(|error| self.heal(error, force, is_first)),
         };
-        match wait {
-            Some(wait) => Ok(Attempt::Waits(wait)),
-            None => attempt.or_else(|error| self.heal(error, force, is_first)),
+        // This process holds the lock of its directory, so a member that answers its call runs on another directory.
+        if let Some(wait) = self.call_itself(&place) {
+            return Ok(Attempt::Waits(wait));
         }
+        let record = self.read_record(Some(place.identity))?;
+        if !self.supervisor.tell(|it| it.found_place(&place, record)) {
+            return attempt;
+        }
+        drop(attempt);
+        self.stay_outside(&place)
+    }
+
+    /// Goes on like a member without a log, because this one must not enter raft.
+    fn stay_outside(&self, place: &Place) -> Result<Attempt, StartError> {
+        if self.config.join.is_none() {
+            return Err(StartError::Config("this data directory has left its cluster for etcdutl recover. Start the member with --join, or move the directory away".into()));
+        }
+        if let Some(listed) = self.supervisor.read(|it| it.listed_at(place)) {
+            tracing::warn!(
+                "local-member-id" = hex(place.identity.member_id),
+                "listed-peer-urls" = ?listed,
+                "this member runs at other peer URLs than its cluster lists. It asks for a new ID, unless etcdctl member update gives it these"
+            );
+        }
+        self.without_log(Directory::Used(Some(place.identity)), None)
     }
 
     /// Calls the member's own peer URLs. Returns the wait of a clone.
-    fn call_itself(&self, history: &HistoryFile, cluster: &Cluster) -> Option<Wait> {
-        let own = history.identity();
-        let urls = self.supervisor.read(|it| it.own_urls(own, cluster));
+    fn call_itself(&self, place: &Place) -> Option<Wait> {
+        let own = place.identity;
+        let urls = self.supervisor.read(|it| it.own_urls(own, &place.newest));
         let answers = self.members.ask_itself(&urls);
         self.supervisor.tell(|it| it.called_itself(own, &answers))
     }
@@ -263,7 +299,10 @@ impl Start<'_> {
             tracing::error!(%error, "the data directory is damaged; asking the other members");
         }
         let record = self.read_record(identity).unwrap_or_default();
-        self.supervisor.tell(|it| it.found_record(record));
+        self.supervisor.tell(|it| {
+            it.forget_place();
+            it.found_record(record, identity);
+        });
         match remedy {
             Remedy::End => Err(error),
             Remedy::Rejoin => self.without_log(Directory::Used(identity), Some(error)),
@@ -295,7 +334,7 @@ impl Start<'_> {
         }
     }
 
-    /// `cause` says how a directory that has been in use has lost its log.
+    /// `cause` says how a directory that has been in use has lost its log, unless that log only stays out of raft.
     fn without_log(
         &self,
         directory: Directory,
@@ -312,15 +351,16 @@ impl Start<'_> {
             false => None,
         };
         self.supervisor
-            .tell(|it| it.found_no_log(is_empty, promise));
+            .tell(|it| it.found_no_log(directory, promise));
         let found = match flags.other_urls() {
             _ if joins => self.search(None),
+            // The first member of a cluster that has grown still lists only itself.
+            listed if listed.is_empty() && (flags.is_new || flags.auto_rejoin) => {
+                survey(self.members, flags.own_urls(), &self.members.callers()).into()
+            }
             listed if !flags.auto_rejoin && flags.is_new => self.members.ask_any(&listed).into(),
             // The quickest member may have a stalled disk, and so an outdated list.
             listed if !flags.auto_rejoin => report_silent(self.members.ask(&listed)).into(),
-            listed if listed.is_empty() => {
-                survey(self.members, flags.own_urls(), &self.members.callers()).into()
-            }
             listed => survey(self.members, flags.own_urls(), &listed).into(),
         };
         let survey = Survey {
@@ -334,8 +374,25 @@ impl Start<'_> {
             now: self.members.now(),
         };
         match self.supervisor.tell(|it| it.surveyed(&survey, found)) {
-            StartAction::Enter(step, answers) => self.execute(step, &flags, &answers, cause),
+            StartAction::Enter(step, answers) => {
+                self.execute(step, &flags, &answers, cause, is_empty)
+            }
             StartAction::Bootstrap(step) => self.bootstrap(step),
+            StartAction::Run => Ok(Attempt::Negotiated),
+            StartAction::Store => Ok(self.store_promise()),
+            StartAction::Recover(consent) => Ok(Attempt::Recovers(consent)),
+            StartAction::Wait(reason) => Ok(Attempt::Waits(reason.wait())),
+        }
+    }
+
+    fn store_promise(&self) -> Attempt {
+        match self.supervisor.write_record(self.disk) {
+            Ok(record) => {
+                tracing::warn!("this member leaves its cluster for etcdutl recover");
+                self.supervisor.tell(|it| it.found_record(*record, None));
+                Attempt::Negotiated
+            }
+            Err(error) => Attempt::Waits(Reason::Unstored(error).wait()),
         }
     }
 
@@ -343,13 +400,14 @@ impl Start<'_> {
         Attempt::Waits(obstacle.wait(self.config.join.is_some()))
     }
 
-    /// Makes the checks that a step needs, and then takes it. A directory without a `cause` was empty.
+    /// Makes the checks that a step needs, and then takes it.
     fn execute(
         &self,
         step: Step,
         flags: &Flags,
         answers: &Answers,
         cause: Option<StartError>,
+        was_empty: bool,
     ) -> Result<Attempt, StartError> {
         let (disk, config) = (self.disk, self.config);
         if let Step::FollowFlags(running) = &step {
@@ -390,7 +448,7 @@ impl Start<'_> {
         }
         let recovered = match step {
             // The volume was mounted during the questions.
-            _ if cause.is_none() && self.has_log()? => return Ok(Attempt::Advanced),
+            _ if was_empty && self.has_log()? => return Ok(Attempt::Advanced),
             Step::Wait(obstacle) => return Ok(self.waits(&obstacle)),
             // The voter must keep its place if this program could not take it.
             Step::Rejoin { .. } if entered.is_some_and(|it| !self.members.is_compatible(it)) => {
@@ -440,7 +498,6 @@ impl Start<'_> {
         bootstraps: bool,
     ) -> Result<Attempt, StartError> {
         let (disk, config) = (self.disk, self.config);
-        self.supervisor.tell(|it| it.entering(cluster));
         if config.is_witness {
             return Ok(Attempt::Witness(Box::new(witness::create(
                 disk, config, cluster, own, bootstraps,
@@ -463,18 +520,10 @@ impl Start<'_> {
         Ok(())
     }
 
-    /// Records `--force-new-cluster` before there is a log, so that no restart applies it to the cluster that this member enters.
-    fn record_force(&self) -> Result<(), StartError> {
-        match force_of(self.disk, self.config)? {
-            (marker, Force::Ordered) => marker.write("").map_err(io("write", marker.path())),
-            _ => Ok(()),
-        }
-    }
-
     /// Tells whether the leader's database and a segment of the log do not fit beside the old files. Only members of Ferrite state the
     /// size of their database.
     fn lack_of_space(&self, cluster: &Cluster) -> Option<Obstacle> {
-        let mut others: Vec<String> = cluster.voters().flat_map(real_urls).collect();
+        let mut others = urls_of(cluster.voters());
         others.retain(|url| !self.config.peer_urls.contains(url));
         let offers = self.donors.offers(&others).into_iter().flatten().flatten();
         let sizes = offers
@@ -543,22 +592,6 @@ fn entered_cluster<'a>(step: &'a Step, answers: &'a Answers) -> Option<&'a Clust
     }
 }
 
-/// Returns the record of `--force-new-cluster` and the state of that flag. Without the flag, the record is removed.
-fn force_of(disk: &Disk, config: &Config) -> Result<(Marker, Force), StartError> {
-    let marker = Marker::at(disk, config.member_dir().join(FORCED_FILE));
-    let is_recorded = match disk.exists(marker.path()) {
-        // The recovery names an unusable directory more precisely.
-        Err(_) if !config.force_new_cluster => false,
-        found => found.map_err(io("read", marker.path()))?,
-    };
-    if is_recorded && !config.force_new_cluster {
-        marker
-            .remove()
-            .map_err(io("remove the file", marker.path()))?;
-    }
-    Ok((marker, Force::of(config.force_new_cluster, is_recorded)))
-}
-
 /// Asks at `urls`, and then the members that their answers name.
 fn survey(members: &dyn Members, own_urls: &[String], urls: &[String]) -> Answers {
     let mut answers = members.ask(urls);
@@ -593,7 +626,9 @@ pub fn after_removal(
 ) -> Result<Option<Removal>, StartError> {
     let config = supervisor.config();
     if config.join.is_some() {
-        if !supervisor.read(|it| it.may_end(own.identity())) {
+        if supervisor.has_promised() {
+            return Ok(Some(Removal::Replaced));
+        } else if !supervisor.read(|it| it.is_given_up()) {
             return Ok(None);
         }
         let marker = Marker::of_running(disk, &config.directory(), own);
@@ -612,7 +647,7 @@ pub fn after_removal(
     let own_urls = flags
         .as_ref()
         .map_or(&config.peer_urls[..], Flags::own_urls);
-    let mut urls: Vec<String> = cluster.members.values().flat_map(real_urls).collect();
+    let mut urls = urls_of(cluster.members.values());
     urls.extend(flags.iter().flat_map(Flags::other_urls));
     urls.retain(|url| !own_urls.contains(url));
     let answers = survey(members, own_urls, &urls);

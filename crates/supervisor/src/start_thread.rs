@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ferrite_datadir::disk::Disk;
 use ferrite_lifecycle::answer::{Answers, Request};
+use ferrite_lifecycle::join::recovery::Consent;
 use ferrite_lifecycle::join::search::{Found, Search};
 use ferrite_lifecycle::start::{LISTEN_TIME, Removal};
 use ferrite_lifecycle::{Backoff, Reason, State, Topic, Wait, repair};
@@ -14,15 +15,17 @@ use ferrite_node::recovery::directories;
 use ferrite_node::recovery::recover::Recovered;
 use ferrite_node::recovery::witness::RecoveredWitness;
 use ferrite_node::{Config, StartError};
+use ferrite_salvage::recover::{Directories, RecoverError, Recovery, Settings};
+use ferrite_salvage::restore::{Output, random_token};
 use tokio::runtime::Handle;
 
 use super::questions::{self, Denial};
 use super::repair::PeerDonors;
 use super::search;
 use super::start::{self, Attempt, Members, Start};
-use crate::Supervisor;
 use crate::driver::Host as _;
 use crate::running::Process;
+use crate::{Supervisor, commands};
 
 /// Longest pause between two attempts. It delays a start whose last obstacle has gone.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -45,6 +48,7 @@ pub fn start(
     runtime: Handle,
 ) -> Result<Started, StartError> {
     directories::warn_of_permissions(config);
+    commands::spawn(supervisor.clone()).map_err(StartError::Thread)?;
     let start = Start {
         disk: &Disk::real(),
         config,
@@ -84,6 +88,15 @@ pub fn start(
         match attempt {
             Attempt::Started(recovered) => break Started::Member(recovered),
             Attempt::Witness(recovered) => break Started::Witness(recovered),
+            Attempt::Recovers(consent) => {
+                lock = None;
+                let failure = recover(config, consent).err().map(|it| it.to_string());
+                (failure.iter())
+                    .for_each(|error| tracing::error!(error, "the recovery has failed"));
+                supervisor.tell(|it| it.recovered(failure));
+                backoff.reset();
+                continue;
+            }
             Attempt::Advanced if !std::mem::replace(&mut has_advanced, true) => {
                 backoff.reset();
                 continue;
@@ -108,6 +121,26 @@ pub fn start(
     };
     supervisor.set_wait(Topic::Start, None);
     Ok(started)
+}
+
+/// Makes a new cluster of this member's log, as `etcdutl recover` does with a stopped member.
+fn recover(config: &Config, consent: Consent) -> Result<(), RecoverError> {
+    tracing::warn!("this member has the newest log, and makes the new cluster of etcdutl recover");
+    let recovery = Recovery {
+        settings: Settings {
+            name: config.name.clone(),
+            peer_urls: config.peer_urls.clone(),
+            bump_revision: consent.bump_revision,
+        },
+        token: random_token(),
+        output: Output::default(),
+        timeout: config.request_timeout(),
+    };
+    let directories = Directories {
+        data: config.data_dir.clone(),
+        wal: config.directory().wal_dir,
+    };
+    recovery.run(&directories).map(drop)
 }
 
 /// Waits until the other members confirm the removal of this one, and tell its cause. Raft keeps running meanwhile.

@@ -8,6 +8,7 @@ use ferrite_datadir::disk::Disk;
 use ferrite_datadir::history_file::HistoryFile;
 use ferrite_datadir::orders_file;
 use ferrite_lifecycle::answer::{Running, Starting};
+use ferrite_lifecycle::command::{Command, Reply};
 use ferrite_lifecycle::flags::{Flags, token_digest};
 use ferrite_lifecycle::gate::Gate;
 use ferrite_lifecycle::history::History;
@@ -160,7 +161,7 @@ impl Supervisor {
 
     /// What the member says about itself while it starts.
     pub fn starting(&self) -> Option<Starting> {
-        self.read(|it| it.starting().cloned())
+        self.read(Machine::starting)
     }
 
     /// What the member says about itself while it runs.
@@ -186,6 +187,21 @@ impl Supervisor {
     /// [`InitRefusal`].
     pub fn order_bootstrap(&self) -> Result<(), InitRefusal> {
         self.tell(|it| it.ordered_to_bootstrap(self.uptime()))
+    }
+
+    /// Takes the command of `etcdutl` that stands, with its ID. Returns its state.
+    pub fn command(&self, command: Option<(u64, Command)>) -> Option<Reply> {
+        let is_standing = command.is_some();
+        let reply = self.tell(|it| it.commanded(command));
+        if is_standing {
+            self.0.signals.news.notify_one();
+        }
+        reply
+    }
+
+    /// Whether the member has left raft for a recovery.
+    pub fn has_promised(&self) -> bool {
+        self.read(Machine::has_promised)
     }
 
     /// Writes the newest record, and returns it. This blocks.

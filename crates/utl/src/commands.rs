@@ -154,7 +154,7 @@ static COMMANDS: &[Command<Run>] = &[
     command(
         "recover",
         offline::recover,
-        "Makes a new cluster of one stopped member, after the quorum is lost for good (only in Ferrite)",
+        "Makes a new cluster of the newest log, when no quorum is left at the listed addresses (only in Ferrite)",
     )
     .usage("--data-dir {dir} [--dry-run] [options]")
     .flags(&[
@@ -168,7 +168,7 @@ static COMMANDS: &[Command<Run>] = &[
             "data-dir",
             Kind::Repeated,
             "",
-            "required: the data directory of a stopped member; repeat it with --dry-run to find the best one",
+            "required: the data directory of a member that runs with --join, or of a stopped one; repeat it with --dry-run to compare stopped ones",
         ),
         switch(
             "dry-run",
@@ -178,29 +178,26 @@ static COMMANDS: &[Command<Run>] = &[
             "initial-advertise-peer-urls",
             Kind::List,
             "",
-            "peer URLs of the member; its old ones if not set",
+            "peer URLs of a stopped member; its old ones if not set",
         ),
-        text("name", "name of the member; its old one if not set"),
+        text("name", "name of a stopped member; its old one if not set"),
         flag(
             "wal-dir",
             Kind::Repeated,
             "",
             "the directory of the log, if it is not in the data directory; one for each --data-dir",
         ),
+        switch("yes", "beside a running member, accept a possible loss of writes without a question"),
     ])
     .required(&["data-dir"])
     .examples(&[
         (
-            "On each survivor, to compare them",
-            "etcdutl recover --data-dir /var/lib/etcd --dry-run",
-        ),
-        (
-            "Name the best of several disks",
-            "etcdutl recover --data-dir /mnt/m1 --data-dir /mnt/m2 --dry-run",
-        ),
-        (
-            "On the best one only, while all members are stopped",
+            "On one machine, while the members wait",
             "etcdutl recover --data-dir /var/lib/etcd",
+        ),
+        (
+            "Name the best of several stopped members",
+            "etcdutl recover --data-dir /mnt/m1 --data-dir /mnt/m2 --dry-run",
         ),
     ]),
     Command::group("snapshot", SNAPSHOT, "Describes and restores snapshots"),
@@ -212,11 +209,11 @@ static COMMANDS: &[Command<Run>] = &[
     command(
         "trust",
         offline::trust,
-        "Tells a waiting member with --join which cluster to believe; for another one than its own, it gives its data up (only in Ferrite)",
+        "Tells a waiting member to go on with its data, or to give that up for the cluster at a URL (only in Ferrite)",
     )
-    .usage("--data-dir {dir} <peer URL>")
+    .usage("--data-dir {dir} [peer URL]")
     .flags(&[text("data-dir", "required: the data directory of the running member")])
-    .examples(&[("A member whose peers were replaced", "etcdutl trust --data-dir /var/lib/etcd https://10.0.0.7:2380")]),
+    .examples(&[("A founder that has never run before", "etcdutl trust --data-dir /var/lib/etcd"), ("A member from before its cluster grew", "etcdutl trust --data-dir /var/lib/etcd https://10.0.0.7:2380")]),
     command(
         "verify",
         offline::verify,

@@ -43,13 +43,14 @@ pub fn verify(call: &Invocation) -> Result<(), Failure> {
 
 /// `trust`.
 pub fn trust(call: &Invocation) -> Result<(), Failure> {
-    let (Some(data_dir), [url]) = (call.values.path("data-dir"), &call.words[..]) else {
+    let (Some(data_dir), [] | [_]) = (call.values.path("data-dir"), &call.words[..]) else {
         return Err(Failure::new(
             BAD_ARGS,
-            "trust needs --data-dir and one peer URL",
+            "trust needs --data-dir, and takes at most one peer URL",
         ));
     };
-    crate::trust::run(&data_dir, &String::from_utf8_lossy(url), timeout(call))
+    let url = call.words.first().map(|it| String::from_utf8_lossy(it));
+    crate::trust::run(&data_dir, url.as_deref(), timeout(call))
 }
 
 /// `migrate`.
@@ -64,9 +65,6 @@ pub fn migrate(call: &Invocation) -> Result<(), Failure> {
 
 /// `recover`.
 pub fn recover(call: &Invocation) -> Result<(), Failure> {
-    for dir in call.values.list("data-dir") {
-        with_data(dir.into())?;
-    }
     no_words(call)?;
     recover::run(&call.values, form(call)?)
 }
@@ -155,7 +153,7 @@ fn form(call: &Invocation) -> Result<OutputFormat, Failure> {
 }
 
 /// Fails if the command would read the data of a witness.
-fn with_data(path: PathBuf) -> Result<PathBuf, Failure> {
+pub(crate) fn with_data(path: PathBuf) -> Result<PathBuf, Failure> {
     if !path.as_os_str().is_empty() {
         file::refuse_witness(&path)?;
     }

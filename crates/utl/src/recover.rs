@@ -24,6 +24,17 @@ pub fn run(values: &ParsedFlags, form: OutputFormat) -> Result<(), Failure> {
         ));
     }
     let (all, timeout) = (directories(values)?, values.duration("timeout"));
+    if values.uint("bump-revision") == 0 {
+        return Err(Failure::new(BAD_ARGS, "--bump-revision must be at least 1"));
+    }
+    if let [dirs] = &all[..]
+        && crate::recover_running::run(dirs, values, form)?
+    {
+        return Ok(());
+    }
+    for dirs in &all {
+        crate::offline::with_data(dirs.data.clone())?;
+    }
     if values.bool("dry-run") {
         let comparison = compare(&all, timeout)?;
         print(form, &comparison, &comparison.text())?;
@@ -40,9 +51,6 @@ pub fn run(values: &ParsedFlags, form: OutputFormat) -> Result<(), Failure> {
         peer_urls: values.list("initial-advertise-peer-urls"),
         bump_revision: values.uint("bump-revision"),
     };
-    if settings.bump_revision == 0 {
-        return Err(Failure::new(BAD_ARGS, "--bump-revision must be at least 1"));
-    }
     let target = dirs.target()?;
     let recovery = Recovery {
         settings,
@@ -74,7 +82,7 @@ fn directories(values: &ParsedFlags) -> Result<Vec<Directories>, Failure> {
     Ok(data.iter().enumerate().map(pair).collect())
 }
 
-fn print(form: OutputFormat, value: &impl Serialize, text: &str) -> Result<(), Failure> {
+pub(crate) fn print(form: OutputFormat, value: &impl Serialize, text: &str) -> Result<(), Failure> {
     if form == OutputFormat::Json {
         let json = serde_json::to_string(value);
         console::line(&json.map_err(|error| Failure::new(ERROR, error.to_string()))?);

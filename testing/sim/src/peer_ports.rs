@@ -10,7 +10,6 @@ use ferrite_lifecycle::history::{Introduction, Verdict};
 use ferrite_lifecycle::join::search::{Found, Search};
 use ferrite_lifecycle::observation::Observation;
 use ferrite_lifecycle::rejoin::{Link, Refusal};
-use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::{Cluster, ClusterId};
 use ferrite_node::handle::sender_check::Gatekeeper as _;
 use ferrite_node::stage::raft::Input;
@@ -238,7 +237,7 @@ impl Members for PeerPorts<'_> {
 
     fn callers(&self) -> Vec<String> {
         let knows = |it: &Running| {
-            (it.cluster().members.values()).any(|m| real_urls(m) == [peer_url(self.from)])
+            (it.cluster().members.values()).any(|m| m.peer_urls == [peer_url(self.from)])
         };
         let calls = |at: &usize| {
             (self.reaches)(*at, self.from) && self.members[*at].running.as_ref().is_some_and(knows)

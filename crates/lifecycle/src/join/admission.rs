@@ -13,7 +13,7 @@ use crate::flags::is_other_token;
 use crate::history::has_published;
 use crate::orders::Orders;
 use crate::rejoin::{self, Change, Facts, Step, learner, remove_learner};
-use crate::succession::{Entries, real_urls, returning_voter, succeeds_voter};
+use crate::succession::{Entries, returning_voter, succeeds_voter};
 
 /// Why a newcomer does not advance.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -150,9 +150,9 @@ impl Admission<'_> {
         {
             match facts.statement_of(voter.id) {
                 None if self.is_dead(voter.id) => {}
-                None => return Err(Refusal::Unanswered(real_urls(voter).join(","))),
+                None => return Err(Refusal::Unanswered(voter.peer_urls.join(","))),
                 Some(it) if it.role().is_some() && it.joiner.is_none() => {
-                    return Err(Refusal::Closed(real_urls(voter).join(",")));
+                    return Err(Refusal::Closed(voter.peer_urls.join(",")));
                 }
                 Some(_) => {}
             }
@@ -163,9 +163,7 @@ impl Admission<'_> {
     fn check_name(&self, name: &str) -> Result<(), Refusal> {
         let mut members = self.facts.cluster.members.values();
         let namesake = members.find(|it| it.plain_name() == name && !self.is_dead(it.id));
-        namesake.map_or(Ok(()), |it| {
-            Err(Refusal::NameInUse(real_urls(it).join(",")))
-        })
+        namesake.map_or(Ok(()), |it| Err(Refusal::NameInUse(it.peer_urls.join(","))))
     }
 
     /// Returns the dead voter whose place a newcomer with this name takes, or none if it gets a free place. Only a witness
@@ -259,7 +257,7 @@ impl Admission<'_> {
         if let Some(other) = cluster
             .members
             .values()
-            .find(|it| real_urls(it).iter().any(|url| urls.contains(url)))
+            .find(|it| it.peer_urls.iter().any(|url| urls.contains(url)))
         {
             return Err(Refusal::UrlInUse(other.name.clone()));
         }

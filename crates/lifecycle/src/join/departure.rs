@@ -16,7 +16,7 @@ use ferrite_proto::MemberId;
 use crate::answer::Request;
 use crate::orders::Orders;
 use crate::rejoin::{Change, Facts};
-use crate::succession::{are_related, awaits_removal, is_vacated};
+use crate::succession::are_related;
 
 /// The removal of a member that may return by itself.
 pub(super) fn displace(id: MemberId) -> Change {
@@ -69,11 +69,6 @@ pub enum Refusal {
     /// The order would bar nothing.
     #[error("{0} is no member, and may return as a spare; to retire it, stop it")]
     MayReturn(String),
-    /// Its other entry would bring it back.
-    #[error(
-        "the member is rejoining, and has two entries; wait, or stop it and remove both with etcdctl member remove"
-    )]
-    Rejoining,
     /// The member has the only copy.
     #[error("the last voter with data cannot leave")]
     LastVoter,
@@ -164,12 +159,6 @@ pub fn leave(facts: &Facts<'_>, id: MemberId) -> Result<Step, Refusal> {
     let healthy = || rest.iter().copied().filter(|id| facts.is_healthy(*id));
     let has_data = |id: &MemberId| facts.cluster.member(*id).is_some_and(|it| !it.is_witness());
     match rest.len() {
-        _ if awaits_removal(facts.cluster, id)
-            || (is_vacated(member)
-                && facts.cluster.learners().any(|it| are_related(it.id, id))) =>
-        {
-            return Err(Refusal::Rejoining);
-        }
         _ if member.is_learner => {}
         _ if !rest.iter().any(has_data) => return Err(Refusal::LastVoter),
         _ if facts.is_corrupt => return Err(Refusal::Corrupt),

@@ -6,7 +6,6 @@ use std::time::Duration;
 use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::{LogIndex, MemberId};
 
-use crate::record::remember;
 use crate::rejoin::Facts;
 
 /// Election timeouts for which a learner must stay current. One that only catches up between bursts of writes would slow a quorum.
@@ -15,6 +14,8 @@ pub const STEADY_AFTER: u32 = 3;
 pub const PRESENT_AFTER: u32 = 10;
 /// Election timeouts after which an absent member counts as dead. A restart of its process or container takes less.
 pub const DEAD_AFTER: u32 = 30;
+/// Most removed members that are remembered for the queue of newcomers.
+const DROPPED_MAX: usize = 32;
 /// The longest time between two rounds that counts. After a longer one, the observer itself has stood still.
 const ROUND_MAX: Duration = Duration::from_secs(5);
 
@@ -102,7 +103,9 @@ impl Health {
             let stays = facts.cluster.member(*id).is_some();
             if !stays && track.absence.is_some() {
                 self.dropped.retain(|urls| *urls != track.urls);
-                remember(&mut self.dropped, track.urls.clone());
+                self.dropped.push(track.urls.clone());
+                self.dropped
+                    .drain(..self.dropped.len().saturating_sub(DROPPED_MAX));
             }
             stays
         });

@@ -6,24 +6,18 @@
 //!    So late volumes start no second history, and two orders share no member.
 //! 2. **A newcomer is an ordinary learner** ([`admission`]). A dead voter is removed only when that learner and a quorum are
 //!    current. The removal records that no operator has asked for it ([`departure`]), so the dead member may return.
-//! 3. **A member at another address may be a copy** ([`addresses`]). Raft counts it only together with all voters, until its move is
-//!    applied. No timer matters for that ([`health`]).
-//! 4. **A member believes its own cluster** ([`sight`]). It exchanges raft messages only with the addresses that it lists. Copies of
-//!    all voters can form a second cluster, but each first stores the addresses of all ([`moves`]). So no process with an entry of
-//!    that cluster lists an original that has not taken part.
-//! 5. **A member does not vote with an earlier membership than it has stated** ([`rollback`]), once it meets a member that has heard it.
+//! 3. **An ID has one address** ([`place`]). A process at another one may be a copy, so it sends no raft message, and is a newcomer.
+//!    No timer matters for that ([`health`]).
+//! 4. **Without a quorum at the listed addresses, an operator makes a new cluster** ([`recovery`]). So a drill has another cluster ID.
+//!    A member that has missed the recovery stays out of the old cluster once it sees the new one ([`replacement`]).
 
-pub mod addresses;
 pub mod admission;
 pub mod bootstrap;
 pub mod departure;
 pub mod health;
-pub(crate) mod hindrance;
-pub mod moves;
 pub mod newcomer;
-pub(crate) mod process;
+pub mod place;
+pub mod recovery;
 pub mod replacement;
-mod restored;
-pub mod rollback;
+pub(crate) mod restored;
 pub mod search;
-pub mod sight;

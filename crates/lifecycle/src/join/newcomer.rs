@@ -3,78 +3,34 @@
 use ferrite_proto::MemberId;
 
 use super::admission::newcomer;
-use super::process::{Process, processes};
 use super::replacement::{recovered_at, rivals};
-use crate::answer::{Answer, Answers, Joiner};
+use crate::answer::{Answer, Answers, Running, running_at};
 use crate::flags::{Flags, is_other_token};
 use crate::start::{self, Directory, Obstacle, Step};
 
-/// Keeps the answers of the one cluster that a newcomer may enter, as far as its token and the addresses tell. An operator may have
-/// named a member of it as `trusted`.
-///
-/// # Errors
-/// All clusters in reach have another token, or a cluster and its copy both have a leader.
-pub(crate) fn select(
-    own: &Joiner,
-    trusted: Option<&String>,
-    all: &Answers,
-) -> Result<Answers, Obstacle> {
-    let processes = processes(all);
-    let belong_together = |one: &Process<'_>, other: &Process<'_>| {
-        one.running.agrees_with(other.running)
-            && (one.urls == other.urls || one.lists(other) || other.lists(one))
+/// Drops the answers of the clusters whose voters all have another token.
+pub(crate) fn with_token(token: Option<u64>, all: &Answers) -> Answers {
+    let is_foreign = |member: &Running| {
+        let voters = (member.cluster.voters()).filter_map(|it| running_at(all, &it.peer_urls));
+        let voters = voters.filter(|it| it.agrees_with(member)).chain([member]);
+        is_other_token(token, voters.filter_map(Running::voter_token))
     };
-    let is_foreign = |process: &&Process<'_>| {
-        let voters = processes
-            .iter()
-            .filter(|it| !it.is_misplaced() && belong_together(process, it));
-        is_other_token(own.token, voters.filter_map(|it| it.running.voter_token()))
-    };
-    let (mut ignored, open): (Vec<_>, Vec<_>) = processes.iter().partition(is_foreign);
-    if let Some(other) = ignored.first().filter(|_| open.is_empty()) {
-        return Err(Obstacle::OtherToken(other.url()));
-    }
-    let rank = |it: &Process<'_>| {
-        let is_trusted = trusted.is_some_and(|url| it.urls.contains(url));
-        (
-            is_trusted,
-            !it.is_misplaced() && it.running.knows(&own.peer_urls) && it.running.is_led(),
-            it.running.is_led(),
-        )
-    };
-    if let Some(best) = open
-        .iter()
-        .max_by_key(|it| rank(it))
-        .filter(|it| rank(it) != Default::default())
-    {
-        let is_apart = |it: &&&Process<'_>| {
-            it.running.agrees_with(best.running)
-                && it.urls != best.urls
-                && !has_same_leader(best, it)
-                && !(best.lists(it) && (it.accepts(best) || !it.running.is_led()))
-        };
-        for other in open.iter().filter(is_apart) {
-            if rank(other) == rank(best) {
-                return Err(Obstacle::Twins(best.url(), other.url()));
-            }
-            ignored.push(other);
-        }
-    }
     let mut answers = all.clone();
-    // A name of `--join` gives a second answer of the same process.
-    answers.retain(|url, answer| {
-        let urls = answer.joiner().map(|it| &it.peer_urls);
-        !ignored
-            .iter()
-            .any(|it| it.urls.contains(url) || Some(&it.urls) == urls)
-    });
-    Ok(answers)
+    answers.retain(|_, it| !it.running().is_some_and(is_foreign));
+    answers
 }
 
-/// Whether both follow a leader at the same address.
-fn has_same_leader(one: &Process<'_>, other: &Process<'_>) -> bool {
-    let place = |it: &Process<'_>| it.standing.place(it.running.role()?.leader?).cloned();
-    place(one).is_some() && place(one) == place(other)
+/// The same for a newcomer.
+///
+/// # Errors
+/// All clusters in reach have another token.
+pub(crate) fn select(token: Option<u64>, all: &Answers) -> Result<Answers, Obstacle> {
+    let answers = with_token(token, all);
+    let dropped = all.keys().find(|url| !answers.contains_key(*url));
+    match dropped.filter(|_| answers.values().all(|it| it.running().is_none())) {
+        Some(url) => Err(Obstacle::OtherToken(url.clone())),
+        None => Ok(answers),
+    }
 }
 
 /// Decides the next step, which is to join, to ask for an ID, or to wait. For `were_rivals`, see [`rivals`].

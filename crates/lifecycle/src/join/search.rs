@@ -6,12 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ferrite_membership::ClusterId;
-use ferrite_proto::MemberId;
 
 use super::replacement::announces;
 use crate::answer::{Answer, Answers, Joiner, Starting};
-use crate::generation::Generation;
-use crate::succession::{real_urls, same_urls};
+use crate::succession::{same_urls, urls_of};
 
 /// Most URLs in one round. An answer can name any number.
 const URLS_MAX: usize = 128;
@@ -23,7 +21,7 @@ pub enum Scope {
     Any,
     /// This cluster lists the URL. The answer of one of its members counts, also after a recovery.
     Member(ClusterId),
-    /// Only that of a member of this cluster.
+    /// Only that of a process with the data of this cluster.
     Cluster(ClusterId),
     /// Only that of a member whose cluster lists this one's URLs. That may be a cluster in which this member has lost its disk, or
     /// an earlier owner of the address. So the answer shows only that there is data: it prevents a bootstrap, and leads into no cluster.
@@ -48,8 +46,6 @@ pub struct Found {
     pub answers: Answers,
     /// The URLs to which `--join` has led, that of a caller included. Hearsay is not among them.
     pub(crate) led_to: BTreeSet<String>,
-    /// Answers may be missing; see [`Search::end_at_rollback`].
-    pub(crate) has_ended_at_rollback: bool,
 }
 
 impl From<Answers> for Found {
@@ -69,8 +65,6 @@ pub struct Search {
     run: u64,
     /// The search ends at the first sign that this cluster was replaced, at one of these URLs.
     unless_recovered: Option<(ClusterId, Vec<String>)>,
-    /// See [`Search::end_at_rollback`].
-    unless_rolled_back: Option<(MemberId, Generation)>,
     scopes: BTreeMap<String, Scope>,
     greetings: BTreeMap<String, Greeting>,
     led_to: BTreeSet<String>,
@@ -99,17 +93,6 @@ impl Search {
     /// Lets the first sign that this cluster was replaced end the search, if it is at one of these URLs.
     pub(crate) fn end_at_recovery(&mut self, cluster_id: ClusterId, listed: Vec<String>) {
         self.unless_recovered = Some((cluster_id, listed));
-    }
-
-    /// Lets a record of this member with a higher generation end the search.
-    pub(crate) fn end_at_rollback(&mut self, id: MemberId, own: Generation) {
-        self.unless_rolled_back = Some((id, own));
-    }
-
-    fn shows_rollback(&self) -> bool {
-        self.unless_rolled_back.is_some_and(|(id, own)| {
-            joiners(&self.answers).any(|(_, it)| it.orders.generations.of(id, &self.own_urls) > own)
-        })
     }
 
     /// Adds addresses of `--join`.
@@ -167,12 +150,13 @@ impl Search {
             return;
         }
         if self.counts(&url, &answer) && self.scopes.get(&url) != Some(&Scope::Listing) {
-            let scope = answer.cluster_id().map_or(Scope::Any, Scope::Cluster);
+            let inherited = self.scopes.get(&url).copied().unwrap_or(Scope::Any);
+            let scope = answer.cluster_id().map_or(inherited, Scope::Cluster);
             if let Some(joiner) = answer.joiner() {
                 self.add(joiner.peer_urls.iter().chain(&joiner.sees).cloned(), scope);
             }
             if let Some(running) = answer.running() {
-                self.add(running.cluster.members.values().flat_map(real_urls), scope);
+                self.add(urls_of(running.cluster.members.values()), scope);
             }
         }
         self.answers.insert(url, answer);
@@ -181,7 +165,10 @@ impl Search {
     fn counts(&self, url: &str, answer: &Answer) -> bool {
         match self.scopes.get(url) {
             Some(Scope::Member(id)) if answer.is_recovered_from(*id) => true,
-            Some(Scope::Member(id) | Scope::Cluster(id)) => answer.cluster_id() == Some(*id),
+            Some(Scope::Member(id) | Scope::Cluster(id)) => {
+                let held = answer.holding().map(|it| it.identity.cluster_id);
+                answer.cluster_id().or(held) == Some(*id)
+            }
             Some(Scope::Listing) => answer.running().is_some_and(|it| it.knows(&self.own_urls)),
             scope => scope.is_some(),
         }
@@ -189,18 +176,16 @@ impl Search {
 
     /// Whether the open questions do not matter.
     pub fn is_decided(&self) -> bool {
-        self.shows_rollback()
-            || self.unless_recovered.as_ref().is_some_and(|(id, listed)| {
-                listed
-                    .iter()
-                    .filter_map(|url| self.answers.get(url))
-                    .any(|it| announces(it, *id, listed))
-            })
+        self.unless_recovered.as_ref().is_some_and(|(id, listed)| {
+            listed
+                .iter()
+                .filter_map(|url| self.answers.get(url))
+                .any(|it| announces(it, *id, listed))
+        })
     }
 
     /// Returns the answers.
     pub fn finish(mut self) -> Found {
-        let has_ended_at_rollback = self.shows_rollback();
         let mut answers = std::mem::take(&mut self.answers);
         for (url, answer) in &mut answers {
             if !matches!(answer, Answer::Silent(_)) && !self.counts(url, answer) {
@@ -215,7 +200,7 @@ impl Search {
                 .running()
                 .into_iter()
                 .flat_map(|it| it.cluster.members.values());
-            led_to.extend(members.flat_map(real_urls));
+            led_to.extend(urls_of(members));
             led_to.extend(
                 answer
                     .joiner()
@@ -223,11 +208,7 @@ impl Search {
                     .flat_map(|it| it.peer_urls.clone()),
             );
         }
-        Found {
-            answers,
-            led_to,
-            has_ended_at_rollback,
-        }
+        Found { answers, led_to }
     }
 }
 

@@ -78,7 +78,7 @@ pub(super) enum Work {
     Rejoin(Option<Request>),
     /// Serve this request of a member with `--join`.
     Admit(Request),
-    /// Complete the moves and the joins.
+    /// Complete the joins.
     Advance,
 }
 
@@ -97,8 +97,8 @@ impl Task {
 pub enum Event {
     /// The pause between two rounds has ended.
     Tick,
-    /// [`Action::Search`] has ended. The URL is that of an operator's `etcdutl trust`.
-    Searched(Found, Option<String>),
+    /// [`Action::Search`] has ended.
+    Searched(Found),
     /// A member without a log asks for an ID.
     Requested(Request),
     /// [`Action::Ask`] has ended.
@@ -135,9 +135,7 @@ pub enum Action {
     Execute(Task, Step, (Term, LogIndex)),
     /// Write the record.
     Store,
-    /// Tell the operator that `etcdutl trust` has taken effect.
-    ConfirmTrust,
-    /// End this member as a removed one.
+    /// End raft, because the member is removed or is promised to a recovery.
     End,
     /// Refuse the request.
     Deny(Failure),

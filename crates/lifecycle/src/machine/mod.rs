@@ -7,10 +7,11 @@
 //! A start is a sequence of blocking steps, so each of its events is a method with its own result (`starting.rs`). A running member
 //! takes an [`Event`], and returns [`Action`]s (`rounds.rs`, `tasks.rs`).
 
+mod commands;
 mod contacts;
 mod event;
+mod outside;
 mod rounds;
-mod routes;
 mod starting;
 mod state;
 mod tasks;

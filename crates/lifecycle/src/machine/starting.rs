@@ -1,25 +1,25 @@
 //! The events of a start.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_membership::Cluster;
-use ferrite_proto::{LogIndex, Term};
 
 use super::state::{Machine, Phase};
 use crate::answer::{Answer, Answers, Plan, Request, Starting};
 use crate::clones::{listed_urls, real_member_at};
 use crate::directory::Identity;
 use crate::flags::Flags;
-use crate::join::process::processes;
+use crate::founder::{Care, shows_leader};
+use crate::join::place::{Place, is_sole_voter, lists, of_cluster};
+use crate::join::recovery::{Consent, Log};
 use crate::join::replacement::rivals;
-use crate::join::search::{Found, Scope, Search};
-use crate::join::sight::is_removed;
+use crate::join::search::{Found, Greeting, Scope, Search};
 use crate::join::{bootstrap, newcomer};
 use crate::reason::Reason;
-use crate::record::{Listing, Record};
+use crate::record::Record;
 use crate::start::{self, Directory, LISTEN_TIME, Step};
+use crate::succession::urls_of;
 use crate::wait::Wait;
 
 /// An order to bootstrap ends this long after its last request, so that it cannot act when its operator has gone.
@@ -49,15 +49,25 @@ pub enum StartAction {
     Enter(Step, Answers),
     /// A step towards a new cluster.
     Bootstrap(bootstrap::Step),
+    /// Read the log again, and run with it.
+    Run,
+    /// Write the record, and pass it to [`Machine::found_record`].
+    Store,
+    /// Make the new cluster of a recovery.
+    Recover(Consent),
+    /// Ask again later.
+    Wait(Reason),
 }
 
 /// A member that is about to run.
 #[derive(Debug)]
 pub struct Beginning<'a> {
-    /// Its IDs and its history.
-    pub identity: Identity,
-    /// Its applied membership, and the index of that.
-    pub applied: (&'a Cluster, LogIndex),
+    /// Its log.
+    pub place: &'a Place,
+    /// This start has created that log.
+    pub is_new: bool,
+    /// The flags have given it its ID, which they would also give to an empty data directory.
+    pub is_founder: bool,
     /// This start or an earlier one has executed `--force-new-cluster`.
     pub is_forced: bool,
     /// What its data directory records.
@@ -82,8 +92,13 @@ pub enum InitRefusal {
 
 impl Machine {
     /// What a starting member says about itself. An ordinary restart with static flags says nothing.
-    pub fn starting(&self) -> Option<&Starting> {
-        self.start.statement.as_ref()
+    pub fn starting(&self) -> Option<Starting> {
+        let mut statement = self.start.statement.clone()?;
+        if let Some(joiner) = &mut statement.joiner {
+            let log = (self.start.place.as_ref()).and_then(|it| Log::new(it.log_end, &it.newest));
+            joiner.holding = self.start.held.map(|it| self.holding(it, log));
+        }
+        Some(statement)
     }
 
     /// The new cluster that this member proposes, or is promised to.
@@ -98,7 +113,6 @@ impl Machine {
 
     /// An attempt has found a log, and has not read it. A volume may have been mounted since the last one.
     pub fn found_log(&mut self, identity: Option<Identity>) {
-        self.start.entered = None;
         match &self.start.statement {
             None if !self.joins() => {}
             // The last attempt has found that this log is lost. Until this one decides, that statement holds.
@@ -141,8 +155,14 @@ impl Machine {
     }
 
     /// An attempt has found no usable log. An empty directory may hold a promise; a plan that this process coordinates has no file.
-    pub fn found_no_log(&mut self, is_empty: bool, promise: Option<Plan>) {
+    pub fn found_no_log(&mut self, directory: Directory, promise: Option<Plan>) {
         self.require(Phase::Starting);
+        let is_empty = directory == Directory::Empty;
+        self.start.held = match directory {
+            Directory::Used(identity) => identity,
+            Directory::Empty | Directory::Recovered => None,
+        };
+        (self.start.place).take_if(|it| Some(it.identity) != self.start.held);
         if is_empty {
             let own = self
                 .start
@@ -161,10 +181,11 @@ impl Machine {
         });
     }
 
-    /// An attempt has read the record of a data directory that it cannot recover.
-    pub fn found_record(&mut self, record: Record) {
+    /// An attempt has read or written the record of a data directory with which it does not run.
+    pub fn found_record(&mut self, record: Record, identity: Option<Identity>) {
         self.require(Phase::Starting);
-        self.record = record;
+        self.record = identity.into_iter().fold(record, Record::owned_by);
+        self.stored = self.record.clone();
     }
 
     /// The member has passed its checks, and sends this request. Without one, it withdraws the last.
@@ -180,19 +201,13 @@ impl Machine {
         self.start.plan = plan;
     }
 
-    /// The member creates its log for this cluster, which it bootstraps or joins.
-    pub fn entering(&mut self, cluster: &Cluster) {
-        self.require(Phase::Starting);
-        self.start.entered = Some(cluster.clone());
-    }
-
     /// An operator orders a member that serves no clients to bootstrap.
     ///
     /// # Errors
     /// [`InitRefusal`].
     pub fn ordered_to_bootstrap(&mut self, now: Duration) -> Result<(), InitRefusal> {
         let has_data = match self.phase {
-            Phase::Starting => self.starting().is_some_and(|it| !it.is_empty),
+            Phase::Starting => (self.start.statement.as_ref()).is_some_and(|it| !it.is_empty),
             Phase::Running => self.run.is_restart,
         };
         let outcome = match &self.start.data_at {
@@ -212,15 +227,19 @@ impl Machine {
         let mut search = self
             .contacts
             .search(&self.settings.peer_urls, self.settings.run, scope);
-        match identity {
-            Some(_) => search.add(
-                self.record
-                    .standing
-                    .places()
-                    .flat_map(|(_, urls)| urls.clone()),
-                scope,
-            ),
-            None => search.add(self.contacts.other_caller.clone(), Scope::Listing),
+        if identity.is_none() {
+            search.add(self.contacts.other_caller.clone(), Scope::Listing);
+        }
+        if let Some(own) = self.start.held {
+            let place = self.start.place.iter();
+            let listed = urls_of(place.flat_map(|it| it.newest.members.values()));
+            search.greet(&listed, Greeting::Urls);
+            let known = listed.into_iter().chain(self.contacts.other_caller.clone());
+            search.add(known, Scope::Cluster(own.cluster_id));
+        }
+        for urls in self.stored.promised.iter().flat_map(|it| &it.participants) {
+            search.greet(urls, Greeting::Flag);
+            search.add(urls.clone(), Scope::Any);
         }
         search.add(
             self.record.trusted.clone(),
@@ -229,23 +248,23 @@ impl Machine {
         search
     }
 
-    /// The search of a member with a damaged database has ended. Returns whether its ID is removed.
+    /// The search of a member with a damaged database has ended. Returns whether it is a newcomer, because it is removed or unlisted.
     pub fn searched_for_donors(&mut self, own: Identity, found: &Found, now: Duration) -> bool {
-        let mut donors = processes(&found.answers);
-        donors.retain(|it| {
-            it.running.cluster.id == own.cluster_id
-                && it.standing.expects(own.member_id, &self.settings.peer_urls)
-        });
-        let is_donor = |url: &String| donors.iter().any(|it| it.urls.contains(url));
+        let answers = newcomer::with_token(self.settings.token, &found.answers);
+        let members = || of_cluster(own, &answers);
+        let donors = || members().filter(|it| lists(it.1, own.member_id, &self.settings.peer_urls));
+        let is_donor = |url: &String| donors().any(|(at, _)| at == url);
         self.contacts
             .note(found, now, self.settings.pause_max(), is_donor);
-        donors.is_empty()
-            && is_removed(own, &self.record.standing, &found.answers, &BTreeSet::new())
+        self.has_promised() || (donors().next().is_none() && members().any(|it| it.1.is_led()))
     }
 
     /// The questions of an attempt without a usable log have ended.
     pub fn surveyed(&mut self, survey: &Survey<'_>, found: Found) -> StartAction {
         self.require(Phase::Starting);
+        if let Some(action) = self.step_outside_raft(survey, &found) {
+            return action;
+        }
         let (step, answers) = match self.joins() {
             true => self.step_of_newcomer(survey, &found),
             false => (
@@ -253,6 +272,9 @@ impl Machine {
                 found.answers.clone(),
             ),
         };
+        let members = answers.values().filter_map(Answer::running);
+        self.start.is_late |=
+            (members.filter(|it| it.cluster.id == survey.flags.listed.id)).any(shows_leader);
         if !matches!(step, Step::Rejoin { .. }) {
             self.requesting(None);
         }
@@ -263,8 +285,7 @@ impl Machine {
     }
 
     fn step_of_newcomer(&mut self, survey: &Survey<'_>, found: &Found) -> (Step, Answers) {
-        let own = self.joiner(None).unwrap_or_default();
-        let selected = newcomer::select(&own, self.record.trusted.as_ref(), &found.answers);
+        let selected = newcomer::select(self.settings.token, &found.answers);
         let answers = selected.clone().unwrap_or_default();
         let cluster_at = |url: &String| answers.get(url).and_then(Answer::cluster_id);
         let rival = rivals(&answers, self.start.sees_rivals).and_then(|(_, url)| cluster_at(url));
@@ -322,52 +343,41 @@ impl Machine {
     /// The start has succeeded.
     pub fn started(&mut self, beginning: Beginning<'_>) {
         self.require(Phase::Starting);
-        let Beginning {
-            identity,
-            applied: (cluster, index),
-            is_forced,
-            mut record,
-            now,
-        } = beginning;
-        (self.phase, self.start.plan, self.stored) = (Phase::Running, None, record.clone());
-        let entered = self.start.entered.take();
-        self.run.is_restart = entered.is_none();
-        Arc::make_mut(&mut self.gate).is_forced = is_forced;
-        if !self.joins() {
-            return;
-        }
-        if !record.belongs_to(identity) {
-            (record.standing, record.trusted) = Default::default();
-        }
-        if !record.belongs_to(identity) || entered.is_some() {
-            (record.orders.generations, record.standing.epoch) = Default::default();
-            (record.testimony, record.is_outgrown) = Default::default();
-        }
-        if let Some(entered) = entered {
-            // The log has an entry for each member.
-            record.standing.listing = Listing::of(&entered, LogIndex(entered.members.len() as u64));
-        }
-        self.record = Record {
-            owner: Some(identity),
-            ..record
+        let (place, record) = (beginning.place, beginning.record);
+        let own = place.identity;
+        (self.phase, self.start.plan, self.start.place) = (Phase::Running, None, None);
+        self.stored = record.clone();
+        self.record = match beginning.is_new {
+            true => record.for_new_log(own),
+            false => record.owned_by(own),
         };
-        self.note_listing(self.listing(identity.member_id, cluster, (Term::ZERO, index)));
-        self.record.standing.arrive(
-            identity.member_id,
-            &self.settings.peer_urls,
-            self.settings.run,
-        );
-        if self
-            .record
-            .standing
-            .listing
-            .voters
-            .iter()
-            .eq([&identity.member_id])
-        {
-            self.record.orders.place_survivor(&self.settings.peer_urls);
+        self.run.is_restart = !beginning.is_new;
+        Arc::make_mut(&mut self.gate).is_forced = beginning.is_forced;
+        let is_sole = is_sole_voter(&place.newest, own.member_id);
+        let first = match self.start.is_late {
+            true => Care::Late,
+            false => Care::First,
+        };
+        self.run.care = (self.record.care.or(beginning.is_founder.then_some(first)))
+            .filter(|it| !is_sole && !it.is_over(place.log_end));
+        if self.joins() {
+            self.record.standing.addresses = vec![self.settings.peer_urls.clone()];
+            if is_sole {
+                self.record.orders.place_survivor(&self.settings.peer_urls);
+            }
+            // A recovery or a restore that has never run has no later members.
+            let may_be_outgrown = self.run.is_restart && !own.history.is_new_restore();
+            self.run.listens_until = may_be_outgrown.then_some(beginning.now + LISTEN_TIME);
+        } else {
+            // Without `--join`, only a late founder needs the file.
+            let cluster_id = self.record.cluster_id;
+            let only_care = |care| Record {
+                cluster_id,
+                care,
+                ..Record::default()
+            };
+            (self.record, self.stored) = (only_care(self.record.care), only_care(self.stored.care));
         }
-        self.run.listens_until = self.run.is_restart.then_some(now + LISTEN_TIME);
-        self.set_gate(identity.member_id, cluster, false);
+        self.set_gate(own.member_id, &place.applied);
     }
 }

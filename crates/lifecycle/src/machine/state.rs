@@ -6,21 +6,24 @@ use std::time::Duration;
 
 use ferrite_injected_bugs::invariant;
 use ferrite_membership::Cluster;
-use ferrite_proto::{LogIndex, MemberId, Term};
+use ferrite_proto::{LogIndex, MemberId};
 
+use super::commands::Pending;
 use super::contacts::Contacts;
 use super::event::{Call, Outsider, Settings, View};
 use crate::answer::{Answers, Joiner, Plan, Program, Running, Starting};
 use crate::directory::Identity;
+use crate::founder::{Care, RollCall};
 use crate::gate::Gate;
-use crate::generation::Generation;
 use crate::join::health::Health;
-use crate::join::hindrance::Hindrance;
+use crate::join::place::Place;
+use crate::join::recovery::Log;
 use crate::join::replacement::Replacement;
 use crate::member_lists::MemberLists;
 use crate::observation::Observation;
 use crate::orders::Orders;
-use crate::record::{Listing, Places, Record, Standing};
+use crate::reason::Reason;
+use crate::record::Record;
 use crate::wait::{Backoff, Topic, Wait};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,8 +39,16 @@ pub(super) struct StartState {
     pub(super) statement: Option<Starting>,
     /// The new cluster that it proposes, or is promised to.
     pub(super) plan: Option<Plan>,
-    /// The cluster for which this attempt creates a log.
-    pub(super) entered: Option<Cluster>,
+    /// The IDs of a data directory with which it does not run.
+    pub(super) held: Option<Identity>,
+    /// The log of that directory, if it is sound.
+    pub(super) place: Option<Place>,
+    /// A voter has stated that the ID of this data directory has this process's address.
+    pub(super) updated: Option<Identity>,
+    /// Why it could not make the new cluster of a recovery.
+    pub(super) failure: Option<String>,
+    /// An answer has shown that its cluster has had a leader.
+    pub(super) is_late: bool,
     /// The end of an operator's order to bootstrap.
     pub(super) ordered_until: Option<Duration>,
     /// The URL of a member with data, because of which that order is refused.
@@ -69,29 +80,20 @@ pub(super) struct RunState {
     pub(super) next_goal: Option<LogIndex>,
     /// What the last search has shown of a recovery. Only the record says whether the member stays out.
     pub(super) sighting: Replacement,
-    /// The highest record of this member, once a whole search has shown whether the member must stay out.
-    pub(super) considered: Generation,
-    /// A search has ended before all answers had come.
-    pub(super) has_cut_search: bool,
-    /// The move of all voters that it is ready for.
-    pub(super) proposed: Places,
-    /// The members that expect this one, and the voters of its agreed move, where they run.
-    pub(super) welcoming: BTreeSet<MemberId>,
-    /// The instances that the last search has found beside their originals.
-    pub(super) doubles: Vec<u64>,
+    /// What restrains it as a founder.
+    pub(super) care: Option<Care>,
+    pub(super) roll: RollCall,
+    /// The URL at which it has found that it is outgrown.
+    pub(super) outgrown_at: Option<String>,
     /// See [`Gate`].
     pub(super) vouched: BTreeSet<MemberId>,
     /// See [`Gate`].
     pub(super) lists: MemberLists,
-    /// See [`Gate`].
-    pub(super) other_tokens: BTreeMap<MemberId, u64>,
     /// The members that have refused its connections, because its ID is removed.
     pub(super) refusing: BTreeSet<MemberId>,
-    /// The answers to a search have proved that its ID is removed.
-    pub(super) is_removal_stated: bool,
-    /// An operator waits until the record is stored.
-    pub(super) owes_confirmation: bool,
-    pub(super) hindrance: Option<Hindrance>,
+    /// Its ID is proved to be removed, or an operator has given its log up.
+    pub(super) is_given_up: bool,
+    pub(super) hindrance: Option<Reason>,
     pub(super) health: Health,
     /// The number of voters that were admitted in the last round.
     pub(super) size: Option<usize>,
@@ -108,9 +110,10 @@ pub struct Machine {
     pub(super) run: RunState,
     pub(super) contacts: Contacts,
     pub(super) record: Record,
-    /// The part of the record that is durable. Other members learn of orders and agreements only from this.
+    /// The part of the record that is durable. Other members learn of orders and promises only from this.
     pub(super) stored: Record,
     pub(super) gate: Arc<Gate>,
+    pub(super) command: Option<Pending>,
     pub(super) backoff: Backoff,
     waits: BTreeMap<Topic, Wait>,
 }
@@ -120,10 +123,8 @@ impl Machine {
     pub fn new(settings: Settings) -> Machine {
         Machine {
             backoff: Backoff::up_to(settings.pause_max()),
-            gate: Arc::new(Gate {
-                token: settings.token.unwrap_or(0),
-                ..Gate::default()
-            }),
+            gate: Arc::default(),
+            command: None,
             settings,
             phase: Phase::Starting,
             start: StartState::default(),
@@ -149,14 +150,10 @@ impl Machine {
     /// Whether the member stays out of its cluster, because writes there would be lost.
     pub(super) fn stays_out(&self) -> bool {
         let record = &self.record;
-        record.replaced_at.is_some() || record.is_outgrown || record.trusted.is_some()
-    }
-
-    /// Whether the member has had a later membership than this applied one. That ends when it has caught up.
-    pub(super) fn is_rolled_back(&self, applied: &Cluster) -> bool {
-        let testimony = &self.record.testimony;
-        testimony.epoch == self.record.standing.epoch
-            && Generation::of(applied) < testimony.generation
+        record.replaced_at.is_some()
+            || record.is_outgrown
+            || record.trusted.is_some()
+            || record.promised.is_some()
     }
 
     /// With which processes the member exchanges raft messages.
@@ -201,14 +198,9 @@ impl Machine {
 
     /// A part of the process has begun to wait, or has ended its wait.
     pub fn set_wait(&mut self, topic: Topic, wait: Option<Wait>) {
-        // A recovery is no way out for a member whose cluster may run elsewhere.
+        // Such a member has another way out than a recovery.
         let is_misleading = topic == Topic::Quorum
-            && (self.stays_out()
-                || self
-                    .run
-                    .hindrance
-                    .as_ref()
-                    .is_some_and(Hindrance::has_other_cluster));
+            && (self.stays_out() || matches!(self.run.hindrance, Some(Reason::Restored(_))));
         match wait.filter(|_| !is_misleading) {
             Some(wait) => self.waits.insert(topic, wait),
             None => self.waits.remove(&topic),
@@ -272,56 +264,22 @@ impl Machine {
             identity,
             is_replaced: self.phase == Phase::Running && self.stays_out(),
             plan: self.start.plan.clone(),
-            orders: self.stored.orders.clone(),
+            orders: match self.phase {
+                Phase::Starting => Orders::default(),
+                Phase::Running => self.stored.orders.clone(),
+            },
             token: settings.token,
             run: settings.run,
-            standing: identity
-                .filter(|it| self.record.belongs_to(*it))
-                .map(|_| self.record.standing.clone()),
-            proposed: self.run.proposed.clone(),
+            holding: None,
         }))
-    }
-
-    /// The newer one of an applied membership and the recorded listing. The log of a newcomer begins before its own addition.
-    pub(super) fn listing(
-        &self,
-        id: MemberId,
-        cluster: &Cluster,
-        (term, index): (Term, LogIndex),
-    ) -> Listing {
-        let (applied, recorded) = (Listing::of(cluster, index), &self.record.standing.listing);
-        match index >= recorded.index && (applied.knows(id) || !recorded.knows(id)) {
-            true => Listing { term, ..applied },
-            false => recorded.clone(),
-        }
-    }
-
-    pub(super) fn standing(&self, seen: &Observation) -> Standing {
-        Standing {
-            listing: self.listing(seen.id(), &seen.cluster, seen.applied),
-            ..self.record.standing.clone()
-        }
-    }
-
-    /// Whether the member has agreed to a move, and could still forget that.
-    pub(super) fn has_unstored_agreement(&self) -> bool {
-        let (own, stored) = (&self.record.standing, &self.stored.standing);
-        !own.agreed.is_empty()
-            && (own.agreed != stored.agreed || own.open_digest() != stored.open_digest())
     }
 
     /// What a running member says about itself.
     pub fn statement(&self, seen: &Observation) -> Running {
         let mut joiner = self.joiner(Some(seen.identity));
         if let Some(joiner) = &mut joiner {
-            let standing = joiner.standing.insert(self.standing(seen));
-            if self.has_unstored_agreement() {
-                let stored = &self.stored.standing;
-                joiner.proposed = std::mem::replace(&mut standing.agreed, stored.agreed.clone());
-                standing.moves.clone_from(&stored.moves);
-                (standing.agreed_at, standing.earlier_move) =
-                    (stored.agreed_at, stored.earlier_move);
-            }
+            let log = Log::new(seen.log_end, &seen.cluster);
+            joiner.holding = Some(self.holding(seen.identity, log));
         }
         Running {
             cluster: Cluster::clone(&seen.cluster),

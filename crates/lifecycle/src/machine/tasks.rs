@@ -2,17 +2,18 @@
 
 use std::time::Duration;
 
+use ferrite_membership::Member;
 use ferrite_proto::{LogIndex, MemberId};
 
 use super::event::{Action, Failure, Outsider, Task, Work};
 use super::state::Machine;
-use crate::answer::{Answer, Answers, Request};
+use crate::answer::{Answer, Answers, Request, running_at};
 use crate::join::admission::{Admission, Refusal, newcomer, next_newcomer_id};
 use crate::join::departure;
-use crate::join::hindrance::Hindrance;
 use crate::observation::Observation;
 use crate::reason::Reason;
 use crate::rejoin::{self, Change, Step};
+use crate::succession::urls_of;
 use crate::wait::Topic;
 
 /// Most outsiders that are remembered, and most URLs of a request that are asked.
@@ -29,12 +30,9 @@ pub(super) fn of_own_history(seen: &Observation, all: &Answers) -> Answers {
 
 impl Machine {
     /// The URLs of the connected members. A decision between two rounds does not wait for absent ones.
-    pub fn connected_urls(&self, seen: &Observation) -> Vec<String> {
+    pub fn connected_urls(seen: &Observation) -> Vec<String> {
         let others = seen.links.keys().filter(|id| **id != seen.id());
-        others
-            .filter_map(|id| self.gate.urls_of(&seen.cluster, *id))
-            .flatten()
-            .collect()
+        urls_of(others.filter_map(|id| seen.cluster.member(*id)))
     }
 
     /// Takes the orders that the other members know, and which of them have `--join`.
@@ -45,7 +43,18 @@ impl Machine {
         });
         self.record.orders.merge(&orders);
         self.run.size = Some(size);
-        self.note_flags(&self.sight(seen, &self.statement(seen), &answers));
+        let has_flag = |member: &&Member| {
+            running_at(&answers, &member.peer_urls)
+                .map_or(self.record.joiners.contains(&member.id), |it| {
+                    it.joiner.is_some()
+                })
+        };
+        let others = seen
+            .cluster
+            .members
+            .values()
+            .filter(|it| it.id != seen.id());
+        self.record.joiners = others.filter(has_flag).map(|it| it.id).collect();
     }
 
     /// Decides for a leader whether a member may leave. Also returns whether that member has answered.
@@ -77,17 +86,7 @@ impl Machine {
             &self.joiner(Some(seen.identity)).unwrap_or_default(),
             &self.run.health,
         );
-        // During a move of all voters, the applied membership may name processes of another cluster.
-        let mut answers = answers.clone();
-        answers.retain(|url, it| {
-            it.running().is_none()
-                || self
-                    .record
-                    .standing
-                    .places()
-                    .any(|(_, urls)| urls.contains(url))
-        });
-        seen.with_applied_facts(&answers, goal, |facts| {
+        seen.with_applied_facts(answers, goal, |facts| {
             decide(&Admission { facts, own, health })
         })
     }
@@ -117,9 +116,9 @@ impl Machine {
             }
             Work::Admit(request) => {
                 let its = request.peer_urls.iter().take(OUTSIDERS_MAX).cloned();
-                its.chain(self.connected_urls(seen)).collect()
+                its.chain(Machine::connected_urls(seen)).collect()
             }
-            Work::Advance => self.connected_urls(seen),
+            Work::Advance => Machine::connected_urls(seen),
         };
         match task.work {
             // A deposed leader must give no final answer.
@@ -150,13 +149,8 @@ impl Machine {
                 self.queue(seen, request, step, now)
             }
             Work::Advance => {
-                let (own, answers) = (self.statement(seen), of_own_history(seen, all));
-                let sight = self.sight(seen, &own, &answers);
-                self.with_admission(seen, &answers, task.goal, |it| {
-                    match sight.next_move(it.facts, &self.record.joiners, &it.health.dead) {
-                        Some(change) => Ok(Step::Propose(change)),
-                        None => it.advance(),
-                    }
+                self.with_admission(seen, &of_own_history(seen, all), task.goal, |it| {
+                    it.advance()
                 })
             }
         };
@@ -234,7 +228,7 @@ impl Machine {
                 let joining = reason.map(|reason| Reason::Join(reason).wait());
                 self.set_wait(
                     Topic::Join,
-                    self.run.hindrance.as_ref().map(Hindrance::wait).or(joining),
+                    self.run.hindrance.as_ref().map(Reason::wait).or(joining),
                 );
             }
         }

@@ -5,7 +5,6 @@ use std::io;
 use std::sync::Arc;
 
 use ferrite_datadir::history_file::HistoryFile;
-use ferrite_lifecycle::gate::Gate;
 use ferrite_lifecycle::history::{
     History, Introduction, Verdict, has_begun, has_published, has_published_finally, judge,
 };
@@ -84,7 +83,6 @@ impl HistoryFilter {
             knows_receiver: cluster.member(to).is_some_and(has_published),
             leads,
             process: Some(self.process),
-            ..Introduction::default()
         }
     }
 
@@ -123,16 +121,7 @@ impl HistoryFilter {
     }
 
     /// Judges a request of the member `from`.
-    pub fn judge(
-        &self,
-        gate: &Gate,
-        cluster: &Cluster,
-        from: MemberId,
-        other: Introduction,
-    ) -> Verdict {
-        if gate.is_stranger(cluster, from, other) {
-            return Verdict::Refuse;
-        }
+    pub fn judge(&self, cluster: &Cluster, from: MemberId, other: Introduction) -> Verdict {
         let own = self.introduction(cluster, false, from);
         let mut early = self.early.lock();
         early.note_introduction(from, other);
@@ -251,10 +240,7 @@ mod tests {
         assert!(filter.introduction(&cluster, false, LEADER).awaits_mark);
         let mut stated = Introduction::default();
         stated.history.mark = Some(5);
-        assert_eq!(
-            filter.judge(&Gate::default(), &cluster, LEADER, stated),
-            Verdict::Admit
-        );
+        assert_eq!(filter.judge(&cluster, LEADER, stated), Verdict::Admit);
         assert!(prepare(LEADER));
         assert_eq!(filter.own().identity().history.mark, Some(5));
     }

@@ -24,9 +24,8 @@ impl Node {
         self.0.links.raft.push(Input::AdvanceTicks(ticks));
     }
 
-    /// Tells the transport and raft what the gate allows.
+    /// Tells raft what the gate allows.
     pub fn follow_gate(&self, gate: &ferrite_lifecycle::gate::Gate) {
-        self.transport().set_routes(gate.routes().clone());
         self.0.links.raft.push(Input::Gate(Box::new(gate.clone())));
     }
 

@@ -105,18 +105,6 @@ impl Node {
         if may_be_mistaken(&cluster) && cluster.member(id).is_some_and(|it| it.is_learner) {
             return Err(Error::LearnerUpdate);
         }
-        // With `--join`, a voter counts in no majority from the moment at which its move is in the log.
-        let is_connected = |it: &&Member| {
-            it.id == self.member_id() || self.transport().active_since(it.id).is_some()
-        };
-        let connected = || cluster.voters().filter(is_connected);
-        let (voters, others) = (
-            cluster.voters().count(),
-            connected().filter(|it| it.id != id).count(),
-        );
-        if self.config().join.is_some() && connected().count() < voters && others < quorum(voters) {
-            return Err(Error::Unhealthy);
-        }
         let member = Member {
             id,
             peer_urls,

@@ -8,6 +8,7 @@ use ferrite_datadir::fault_marker::Marker;
 use ferrite_datadir::incoming::Incoming;
 use ferrite_datadir::progress::Progress;
 use ferrite_datadir::snapshot::{prepare, source};
+use ferrite_lifecycle::succession::urls_of;
 use ferrite_membership::v2store;
 use ferrite_peer::{Handler, ReceiveError, SnapshotCheck, SnapshotSource, ask_snapshot_offer};
 use ferrite_proto::MemberId;
@@ -91,14 +92,6 @@ impl Handler for PeerHandler {
         self.check().admits_address(from, introduction, urls)
     }
 
-    fn has_moved_for(&self, to: MemberId) -> bool {
-        self.check().has_moved_for(to)
-    }
-
-    fn admits_movers(&self) -> bool {
-        self.config.join.is_some()
-    }
-
     fn note_answer(&self, id: MemberId, introduction: Option<&str>) {
         self.check().note_answer(id, introduction);
     }
@@ -153,7 +146,7 @@ impl Handler for PeerHandler {
                 read: Box::new(std::io::empty()),
             });
         }
-        let urls = &self.check().urls_of(msg.to).unwrap_or_default();
+        let urls = &urls_of(self.links.published.cluster().member(msg.to));
         // A member that offers its own database also takes an index file.
         let offer = tokio::runtime::Handle::current()
             .block_on(ask_snapshot_offer(&self.config.dialer, urls));

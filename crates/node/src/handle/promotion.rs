@@ -2,7 +2,6 @@
 
 use ferrite_apply::{AppliedPosition, ApplyError, Response};
 use ferrite_lifecycle::rejoin::Change;
-use ferrite_lifecycle::succession::awaits_removal;
 use ferrite_lifecycle::updated_learners;
 use ferrite_membership::Cluster;
 use ferrite_proto::raftpb::ConfChange;
@@ -64,7 +63,7 @@ impl Node {
             return Err(ApplyError::Membership(ferrite_membership::Error::IdNotFound).into());
         }
         // As in etcd, this check also runs for a voter; the apply stage then refuses to promote it.
-        if !is_ready(member, leader) || awaits_removal(&cluster, id) {
+        if !is_ready(member, leader) {
             return Err(Error::LearnerNotReady);
         }
         if self.config().strict_reconfig_check && !cluster.is_ready_to_promote() {

@@ -49,7 +49,6 @@ impl SenderCheck<'_> {
     /// The text that accompanies each request to the member `to`.
     pub fn introduction(&self, leads: bool, to: MemberId) -> Option<String> {
         let own = self.history.introduction(&self.cluster, leads, to);
-        let own = self.keeper.gate().introduce(&self.cluster, to, own);
         Some(format!("{to:x} {}", serde_json::to_string(&own).ok()?))
     }
 
@@ -59,10 +58,9 @@ impl SenderCheck<'_> {
         // An outdated address can lead a request for another member here.
         other.knows_receiver &= to.is_some_and(|to| are_related(self.id(), to));
         other.expects_mark &= to == Some(self.id());
-        let gate = self.keeper.gate();
         let verdict = match self.is_remembered_by_etcd() {
             true => Verdict::LogIsLost,
-            false => self.history.judge(&gate, &self.cluster, from, other),
+            false => self.history.judge(&self.cluster, from, other),
         };
         let explain = match verdict {
             Verdict::Admit => return true,
@@ -110,10 +108,7 @@ impl SenderCheck<'_> {
     pub fn admits_address(&self, from: MemberId, introduction: &str, urls: &str) -> bool {
         let stated: Vec<String> = urls.split(',').map(str::to_owned).collect();
         let sender = parse_introduction(introduction).1;
-        let admits = self
-            .keeper
-            .gate()
-            .admits(&self.cluster, from, sender, &stated);
+        let admits = self.keeper.gate().admits(&self.cluster, from, sender);
         if !admits {
             self.keeper.note_caller(urls);
             return false;
@@ -125,19 +120,7 @@ impl SenderCheck<'_> {
             || self.cluster.member(from).is_some()
     }
 
-    /// See [`Gate::has_moved_for`].
-    pub fn has_moved_for(&self, to: MemberId) -> bool {
-        self.keeper
-            .gate()
-            .has_moved_for(&self.cluster, (self.id(), &self.config.peer_urls), to)
-    }
-
     pub(super) fn shares_urls_with(&self, id: MemberId) -> bool {
         self.config.join.is_some() || are_related(self.id(), id)
-    }
-
-    /// The URLs at which this member reaches another one.
-    pub(super) fn urls_of(&self, id: MemberId) -> Option<Vec<String>> {
-        self.keeper.gate().urls_of(&self.cluster, id)
     }
 }

@@ -6,8 +6,6 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use ferrite_datadir::fault_marker::Marker;
 use ferrite_datadir::volume::Volume;
-use ferrite_lifecycle::gate::Gate;
-use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::{Cluster, ClusterId, Member};
 use ferrite_peer::{Handler, Transport};
 use ferrite_proto::MemberId;
@@ -86,7 +84,6 @@ impl Node {
             member_id,
             &links.published.cluster(),
             Arc::new(handler),
-            &gate,
             &remotes,
             runtimes,
         );
@@ -204,7 +201,6 @@ pub fn start_transport(
     member_id: MemberId,
     cluster: &Cluster,
     handler: Arc<dyn Handler>,
-    gate: &Gate,
     remotes: &[Member],
     runtimes: &[Handle],
 ) -> Transport {
@@ -214,10 +210,9 @@ pub fn start_transport(
         runtimes,
         &config.dialer,
     );
-    transport.set_routes(gate.routes().clone());
     threads::apply::replace_peers(&transport, cluster);
     for member in remotes {
-        transport.add_remote(member.id, &real_urls(member));
+        transport.add_remote(member.id, &member.peer_urls);
     }
     transport
 }

@@ -106,10 +106,7 @@ pub fn assemble<R>(
             first_read_context,
         },
     );
-    raft.begin(
-        recovered.applier.cluster(),
-        config.join.as_ref().map(|_| &*config.peer_urls),
-    );
+    raft.begin(recovered.applier.cluster());
     raft.ignore_members(removed);
     raft.set_untouched(recovered.history.is_untouched());
     let log = LogStage::new(

@@ -33,16 +33,15 @@ use ferrite_datadir::{damage, defrag, members};
 use ferrite_injected_bugs::rare_branch;
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::flags::{Taken, check_unused};
-use ferrite_lifecycle::history::{History, forced_origin, has_published, origin_of};
+use ferrite_lifecycle::history::{History, has_published, origin_of};
+use ferrite_lifecycle::join::place::Place;
 use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
 use ferrite_membership::{
     Cluster, ClusterId, Member, Version, conf_change_for_bootstrap, initial, parse_initial_cluster,
 };
 use ferrite_mvcc::{Backend, ReadError, RestoreOptions, Store};
 use ferrite_proto::etcdserverpb::Metadata;
-use ferrite_proto::raftpb::{
-    ConfChange, ConfChangeType, Entry, EntryType, HardState, Snapshot, SnapshotMetadata,
-};
+use ferrite_proto::raftpb::{ConfChange, Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
 use ferrite_proto::{LogIndex, MemberId, Term, walpb};
 use ferrite_raft::MemStorage;
 use ferrite_wal::Wal;
@@ -99,10 +98,17 @@ impl Recovered {
         IdGenerator::new(self.member_id, unix_ms, log, nonce)
     }
 
-    /// The membership after all changes in the log, including those that the member has not applied.
-    pub fn newest_membership(&self) -> Cluster {
-        let applied = self.applier.progress().index;
-        with_later_changes(self.applier.cluster(), self.storage.log(), applied)
+    /// What the log says about its member and its cluster.
+    pub fn place(&self) -> Place {
+        let (applied, log) = (self.applier.progress(), self.storage.log());
+        let last = log.last().map(|it| (it.term, it.index));
+        Place {
+            identity: self.history.identity(),
+            applied: self.applier.cluster().clone(),
+            applied_index: applied.index,
+            newest: with_later_changes(self.applier.cluster(), log, applied.index),
+            log_end: last.unwrap_or_default().max((applied.term, applied.index)),
+        }
     }
 }
 
@@ -336,11 +342,6 @@ fn found(identity: Identity, storage: &MemStorage, applier: &Applier, is_restore
             || applier.auth().view().state().revision() > 1
             || !applier.lessor().ids().is_empty(),
     );
-    // The first entry of a leader is a normal one.
-    let is_forced = (storage.log().iter())
-        .take_while(|entry| entry.entry_type == EntryType::EntryConfChange as i32)
-        .filter_map(|entry| ConfChange::decode(entry.data.clone()).ok())
-        .any(|change| change.change_type == ConfChangeType::ConfChangeRemoveNode as i32);
     Found {
         identity,
         is_new: false,
@@ -351,11 +352,7 @@ fn found(identity: Identity, storage: &MemStorage, applier: &Applier, is_restore
             .last()
             .map_or(applied_term, |entry| entry.term),
         applied_term,
-        origin: if is_forced {
-            forced_origin(origin)
-        } else {
-            origin
-        },
+        origin,
     }
 }
 

@@ -9,6 +9,7 @@ use ferrite_datadir::history_file::{Found, HistoryFile, replace_history};
 use ferrite_datadir::witness_file::{self, path};
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::history::{EMPTY_REVISION, History};
+use ferrite_lifecycle::join::place::Place;
 use ferrite_membership::{Cluster, Member};
 use ferrite_wal::Wal;
 use ferrite_wal::fs::{LogFile, OpenMode};
@@ -31,6 +32,19 @@ pub struct RecoveredWitness {
     pub remotes: Vec<Member>,
     /// Keeps a second process out of the directory.
     pub lock: Box<dyn LogFile>,
+}
+
+impl RecoveredWitness {
+    /// What the log says about its witness and its cluster.
+    pub fn place(&self) -> Place {
+        Place {
+            identity: self.history.identity(),
+            applied: self.record.cluster.clone(),
+            applied_index: self.record.committed().1,
+            newest: self.record.cluster.clone(),
+            log_end: self.record.last(),
+        }
+    }
 }
 
 /// Whether the data directory has the log of a member in the role that the command line gives.

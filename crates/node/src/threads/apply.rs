@@ -6,7 +6,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ferrite_apply::Alarms;
 use ferrite_datadir::version::major_minor;
-use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::{Change, Cluster};
 use ferrite_metrics::{Metrics, Operation};
 use ferrite_mvcc::{CompactionProgress, Store};
@@ -251,7 +250,7 @@ impl ApplyThread {
         match change {
             Change::Added(member) => {
                 if member.id != self.member_id {
-                    self.transport.add_peer(member.id, &real_urls(member));
+                    self.transport.add_peer(member.id, &member.peer_urls);
                 }
                 tracing::info!(
                     "local-member-id" = %format!("{:x}", self.member_id),
@@ -263,7 +262,7 @@ impl ApplyThread {
             }
             Change::Updated(member) => {
                 if member.id != self.member_id {
-                    self.transport.update_peer(member.id, &real_urls(member));
+                    self.transport.update_peer(member.id, &member.peer_urls);
                 }
                 tracing::info!(
                     "updated-remote-peer-id" = %format!("{:x}", member.id),
@@ -292,7 +291,7 @@ pub fn replace_peers(transport: &Transport, cluster: &Cluster) {
         }
     }
     for member in cluster.members.values() {
-        transport.update_peer(member.id, &real_urls(member));
-        transport.add_peer(member.id, &real_urls(member));
+        transport.update_peer(member.id, &member.peer_urls);
+        transport.add_peer(member.id, &member.peer_urls);
     }
 }

@@ -2,14 +2,13 @@
 
 use ferrite_injected_bugs::{injected_bug, rare_branch};
 use ferrite_proto::raftpb::{ConfChangeV2, ConfState};
-use ferrite_proto::{LogIndex, MemberId, Term};
+use ferrite_proto::{LogIndex, Term};
 
 use super::Raft;
 use crate::confchange::Changer;
 use crate::confchange::codec::{self, Plan};
 use crate::error::Error;
 use crate::message::NONE;
-use crate::quorum::Unconfirmed;
 use crate::ready::StateRole;
 use crate::storage::Storage;
 use crate::tracker::{Config, ProgressMap};
@@ -54,25 +53,6 @@ impl<S: Storage> Raft<S> {
             && let Some(last) = changes.into_iter().rfind(|it| *it <= index)
         {
             self.log.committed = last;
-        }
-    }
-
-    pub(crate) fn set_unconfirmed(&mut self, unconfirmed: Unconfirmed) {
-        self.trk.unconfirmed = unconfirmed;
-        if self.state == StateRole::Leader && self.maybe_commit() {
-            self.release_pending_reads();
-            self.bcast_append();
-        }
-    }
-
-    pub(crate) fn forget_member(&mut self, id: MemberId) {
-        self.trk.votes.remove(&id);
-        if let Some(votes) = &mut self.trk.undecided {
-            votes.remove(&id);
-        }
-        self.read_only.forget_ack(id);
-        if let Some(pr) = self.trk.progress.get_mut(&id) {
-            pr.restart(LogIndex::ZERO, self.log.last_index() + 1);
         }
     }
 

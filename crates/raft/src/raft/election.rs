@@ -112,9 +112,7 @@ impl<S: Storage> Raft<S> {
             Campaign::Election | Campaign::Transfer => (MsgVote, MsgVoteResp, self.term),
         };
         let last = self.log.last_entry_id();
-        let mut voters = self.trk.config.voters.ids();
-        voters.extend(&self.trk.config.learners & &self.trk.unconfirmed.new_voters);
-        for id in voters {
+        for id in self.trk.config.voters.ids() {
             let mut m = if id == self.id {
                 // The member's own vote also counts only once it is durable.
                 new_message(response, id)

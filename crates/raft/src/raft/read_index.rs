@@ -62,9 +62,7 @@ impl<S: Storage> Raft<S> {
     }
 
     pub(super) fn answer_confirmed_reads(&mut self) {
-        let confirmed = self
-            .read_only
-            .take_confirmed(&self.trk.config.voters, &self.trk.unconfirmed);
+        let confirmed = self.read_only.take_confirmed(&self.trk.config.voters);
         for read in confirmed {
             self.answer_read(read.request, read.index);
         }

@@ -91,7 +91,6 @@ impl<S: Storage> Raft<S> {
             return Ok(false);
         }
         let mut trk = ProgressTracker::new(self.cfg.max_inflight_msgs, self.cfg.max_inflight_bytes);
-        trk.unconfirmed = self.trk.unconfirmed.clone();
         let restored = restore(trk.clone(), index, &cs);
         let Ok((config, progress)) = restored else {
             return Err(message::invalid(

@@ -10,7 +10,7 @@ use std::ops::Bound;
 use ferrite_proto::raftpb::ConfState;
 use ferrite_proto::{LogIndex, MemberId};
 
-use crate::quorum::{Unconfirmed, VoteResult};
+use crate::quorum::VoteResult;
 
 pub use config::Config;
 pub use inflights::Inflights;
@@ -27,7 +27,6 @@ pub(crate) struct ProgressTracker {
     pub(crate) votes: BTreeMap<MemberId, bool>,
     /// The votes of an undecided election, while its candidate asks for pre-votes for the next one.
     pub(crate) undecided: Option<BTreeMap<MemberId, bool>>,
-    pub(crate) unconfirmed: Unconfirmed,
     pub(crate) max_inflight: usize,
     pub(crate) max_inflight_bytes: u64,
 }
@@ -39,7 +38,6 @@ impl ProgressTracker {
             progress: ProgressMap::new(),
             votes: BTreeMap::new(),
             undecided: None,
-            unconfirmed: Unconfirmed::default(),
             max_inflight,
             max_inflight_bytes,
         }
@@ -65,8 +63,7 @@ impl ProgressTracker {
         &self,
         position: impl Fn(MemberId) -> Option<P>,
     ) -> P {
-        self.unconfirmed
-            .committed_index(&self.config.voters, position)
+        self.config.voters.committed_index(position)
     }
 
     /// The member with the next higher ID. Used to iterate over the members while modifying them.
@@ -79,7 +76,7 @@ impl ProgressTracker {
     pub(crate) fn quorum_active(&self) -> bool {
         let members = self.progress.iter();
         let active = members.map(|(&id, pr)| (id, pr.recent_active)).collect();
-        self.unconfirmed.vote_result(&self.config.voters, &active) == VoteResult::Won
+        self.config.voters.vote_result(&active) == VoteResult::Won
     }
 
     pub(crate) fn reset_votes(&mut self) {
@@ -95,13 +92,12 @@ impl ProgressTracker {
     pub(crate) fn record_late_vote(&mut self, id: MemberId, granted: bool) -> bool {
         self.undecided.as_mut().is_some_and(|votes| {
             votes.entry(id).or_insert(granted);
-            self.unconfirmed.vote_result(&self.config.voters, votes) == VoteResult::Won
+            self.config.voters.vote_result(votes) == VoteResult::Won
         })
     }
 
     /// The state of the election.
     pub(crate) fn vote_result(&self) -> VoteResult {
-        self.unconfirmed
-            .vote_result(&self.config.voters, &self.votes)
+        self.config.voters.vote_result(&self.votes)
     }
 }

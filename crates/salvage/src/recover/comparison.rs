@@ -4,7 +4,6 @@ use std::fmt;
 
 use ferrite_cli::table;
 use ferrite_lifecycle::history::History;
-use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::Member;
 use ferrite_proto::{LogIndex, Term};
 use serde::{Deserialize, Serialize};
@@ -44,8 +43,7 @@ impl From<&Member> for MemberFacts {
                 true => Role::Learner,
                 false => Role::Voter,
             },
-            // A rejoin may have moved the member to a placeholder.
-            peer_urls: real_urls(member),
+            peer_urls: member.peer_urls.clone(),
         }
     }
 }

@@ -70,6 +70,17 @@ impl Directories {
         self.data.join("member")
     }
 
+    /// Whether a member or a witness runs on the data directory, or waits during its start.
+    pub fn is_in_use(&self) -> bool {
+        let is_locked = |path: &PathBuf| {
+            let file = std::fs::File::open(path);
+            file.is_ok_and(|it| matches!(it.try_lock(), Err(std::fs::TryLockError::WouldBlock)))
+        };
+        let database = DatabaseFiles::of(&self.data).database;
+        let witness = self.member_dir().join("witness.lock");
+        [self.member_dir(), database, witness].iter().any(is_locked)
+    }
+
     fn lock(&self, timeout: Duration) -> Result<DiskFile, RecoverError> {
         if let Some(purpose) = self.target()?.interrupted() {
             return Err(RecoverError::Interrupted(self.data.clone(), purpose));

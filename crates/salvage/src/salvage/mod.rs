@@ -25,7 +25,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ferrite_bolt::{DiskFile, salvage};
-use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::{Cluster, ClusterId};
 use ferrite_proto::MemberId;
 use ferrite_wal::Wal;
@@ -111,17 +110,12 @@ fn uninstalled_database(target: &Target) -> Option<PathBuf> {
 /// Returns the new cluster ID.
 fn restore(
     staging: &Staging<'_>,
-    mut cluster: Cluster,
+    cluster: Cluster,
     own: MemberId,
     token: String,
     report: &mut Report,
 ) -> Result<ClusterId, SalvageError> {
-    let member = cluster
-        .members
-        .get_mut(&own)
-        .ok_or(SalvageError::Membership)?;
-    // A rejoin may have moved this member to a placeholder.
-    member.peer_urls = real_urls(member);
+    let member = cluster.members.get(&own).ok_or(SalvageError::Membership)?;
     let peer_urls = member.peer_urls.clone();
     let (mut names, mut own_name, mut urls) = (BTreeSet::new(), String::new(), Vec::new());
     for member in cluster

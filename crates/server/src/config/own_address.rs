@@ -33,20 +33,17 @@ pub(super) fn first_reachable(values: &Values, flag: &str) -> Option<Url> {
 
 /// Whether a member directory records no address, as one that Ferrite 0.3.0 has stored.
 fn lacks_address(member_dir: &Path) -> bool {
-    orders_file::peek(member_dir).is_some_and(|it| it.owner.is_none())
+    orders_file::peek(member_dir).is_some_and(|it| it.standing.addresses.is_empty())
         && member_dir.join("history").exists()
 }
 
 /// The peer URLs at which other members list the one in this directory.
 fn listed_urls(member_dir: &Path) -> Option<Vec<String>> {
-    let record = orders_file::peek(member_dir)?;
-    let mut places = record.standing.listing.places;
-    places
-        .remove(&record.owner?.member_id)
-        .filter(|_| !places.is_empty())
+    let addresses = orders_file::peek(member_dir)?.standing.addresses;
+    addresses.into_iter().next()
 }
 
-/// Returns the one of these sorted URLs that the data directory has last advertised. Another choice would move the member.
+/// Returns the one of these sorted URLs that the data directory has last advertised. At another one, the member would lose its ID.
 pub(super) fn last_advertised(data_dir: &Path, listened: &[Url]) -> Option<Url> {
     let member_dir = data_dir.join("member");
     if lacks_address(&member_dir) {

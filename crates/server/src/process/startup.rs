@@ -88,7 +88,7 @@ pub fn log_data_dir(config: &Config) -> Result<(), &'static str> {
             holds_member = true;
         } else if name == "proxy" {
             holds_proxy = true;
-        } else {
+        } else if name != ferrite_datadir::command_file::FILE {
             tracing::warn!(
                 filename = &*name,
                 "data-dir" = %data_dir,

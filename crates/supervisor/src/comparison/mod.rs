@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use ferrite_lifecycle::comparison::{Answer, NO_SUCH_DATA, Round, Schedule, Span, Verdict};
 use ferrite_lifecycle::history::EMPTY_REVISION;
-use ferrite_lifecycle::succession::real_urls;
 use ferrite_lifecycle::{Backoff, Topic};
 use ferrite_node::{Node, hex};
 use ferrite_proto::MemberId;
@@ -138,7 +137,7 @@ impl Comparer {
                     span,
                     is_urgent,
                 };
-                let (node, urls) = (node.clone(), real_urls(member));
+                let (node, urls) = (node.clone(), member.peer_urls.clone());
                 asked.spawn(async move { (member_id, ask(&node, &urls, question).await) });
             }
             round.answers.insert(member_id, answer);

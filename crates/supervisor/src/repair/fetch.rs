@@ -10,7 +10,6 @@ use ferrite_datadir::engine::DatabaseView;
 use ferrite_datadir::incoming::Incoming;
 use ferrite_lifecycle::Topic;
 use ferrite_lifecycle::repair::{self as rules, NoSource, Offer, Unfit};
-use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::{Cluster, parse_initial_cluster};
 use ferrite_mvcc::Backend;
 use ferrite_node::Config;
@@ -50,7 +49,7 @@ pub(super) fn other_members(
         .values()
         .filter(|member| member.id != own_id && !member.is_witness())
     {
-        others.extend(real_urls(member).iter().map(|url| (url.clone(), member.id)));
+        others.extend(member.peer_urls.iter().map(|url| (url.clone(), member.id)));
     }
     others.retain(|url, _| !config.peer_urls.contains(url));
     others

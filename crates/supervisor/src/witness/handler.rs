@@ -86,14 +86,6 @@ impl Handler for Shared {
         self.check().admits_address(from, introduction, urls)
     }
 
-    fn has_moved_for(&self, to: MemberId) -> bool {
-        self.check().has_moved_for(to)
-    }
-
-    fn admits_movers(&self) -> bool {
-        self.config.join.is_some()
-    }
-
     fn refusal(&self) -> Option<&'static str> {
         (self.disk_watch.lock().state == DiskState::Hung).then_some(STALLED_DISK)
     }

@@ -97,7 +97,6 @@ impl WitnessNode {
             id,
             &cluster,
             shared.clone(),
-            &supervisor.gate(),
             &remotes,
             &[tokio::runtime::Handle::current()],
         );
@@ -250,7 +249,7 @@ impl WitnessNode {
                 match stage.core.take_write() {
                     (None, responses) => messages.extend(responses),
                     (Some(due), responses) => {
-                        let (node, responses) = (self.clone(), stage.stamp(responses));
+                        let node = self.clone();
                         self.shared.disk_watch.lock().begin_write();
                         let running = Arc::downgrade(&running);
                         write.spawn_blocking(move || {
@@ -259,7 +258,7 @@ impl WitnessNode {
                     }
                 }
             }
-            self.transport.send(stage.stamp(messages));
+            self.transport.send(messages);
         }
         drop(running);
         // The record covers the write in progress, also if that fails.
@@ -293,8 +292,9 @@ impl WitnessNode {
     }
 
     fn receive(&self, message: Message) -> Result<(), StartError> {
+        let gate = self.supervisor().gate();
         let mut stage = self.stage.lock();
-        if !stage.receive(message).map_err(|fault| {
+        if !stage.receive(message, &gate).map_err(|fault| {
             self.mark_lost(format!(
                 "{fault}. It needs an empty directory and a new ID; see docs/start/two-sites.md"
             ))

@@ -1,9 +1,9 @@
-//! The witness with its history and its address. The simulator runs it.
+//! The witness with its history and its gate. The simulator runs it.
 
 use std::sync::Arc;
 
 use ferrite_datadir::history_file::HistoryFile;
-use ferrite_lifecycle::join::addresses::{Addresses, Receipt};
+use ferrite_lifecycle::gate::Gate;
 use ferrite_lifecycle::succession::are_related;
 use ferrite_lifecycle::{Reason, Wait};
 use ferrite_membership::Member;
@@ -20,17 +20,12 @@ pub struct WitnessStage {
     pub core: Witness,
     pub(super) periods: OneCopyPeriods,
     history: Arc<HistoryFile>,
-    addresses: Option<Addresses>,
 }
 
 impl WitnessStage {
     /// Starts from a record that is on disk.
     pub fn new(config: &Config, record: Record, history: Arc<HistoryFile>) -> WitnessStage {
         WitnessStage {
-            addresses: config
-                .join
-                .as_ref()
-                .map(|_| Addresses::new(record.id, &config.peer_urls, &record.cluster)),
             periods: OneCopyPeriods::new(&record),
             core: Witness::new(record, &config.name, config.election_ticks),
             history,
@@ -41,30 +36,15 @@ impl WitnessStage {
     ///
     /// # Errors
     /// [`Fault`].
-    pub fn receive(&mut self, mut message: Message) -> Result<bool, Fault> {
-        let before = self.core.hard_state();
-        if self
-            .addresses
-            .as_mut()
-            .is_some_and(|it| it.receive(&mut message, before, false) == Receipt::Drop)
-        {
+    pub fn receive(&mut self, message: Message, gate: &Gate) -> Result<bool, Fault> {
+        let own = || (self.core.hard_state(), self.core.record().last());
+        if !gate.admits_message(&message, own) {
             return Ok(false);
         }
-        let request =
-            (message.msg_type() == MessageType::MsgVote).then_some((message.term, message.from));
-        let address = message.vote.0;
         let is_heartbeat = message.msg_type() == MessageType::MsgHeartbeat;
         self.periods.note_entries(&message.entries);
         self.core.step(message)?;
         self.periods.note_record(self.core.record(), is_heartbeat);
-        let after = self.core.hard_state();
-        if let Some(addresses) = self
-            .addresses
-            .as_mut()
-            .filter(|_| request == Some((after.term, after.vote)))
-        {
-            addresses.note_vote(after.term, address);
-        }
         self.history.note_applied(self.core.record().committed().0);
         let changes = self.core.take_applied();
         for change in &changes {
@@ -74,16 +54,6 @@ impl WitnessStage {
             });
         }
         Ok(!changes.is_empty())
-    }
-
-    /// Prepares messages of the core for sending.
-    pub fn stamp(&self, mut messages: Vec<Message>) -> Vec<Message> {
-        if let Some(addresses) = &self.addresses {
-            messages
-                .iter_mut()
-                .for_each(|message| addresses.stamp(message));
-        }
-        messages
     }
 
     /// Returns another witness to which this one must give way. Two could commit with one copy while a second is at hand.

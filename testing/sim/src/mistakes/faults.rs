@@ -2,7 +2,6 @@
 
 use ferrite_lifecycle::history::has_published;
 use ferrite_lifecycle::rejoin::Change;
-use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::Member;
 use ferrite_node::stage::raft::Input;
 use ferrite_proto::MemberId;
@@ -202,7 +201,7 @@ impl Site {
             .cluster()
             .members
             .values()
-            .find(|it| real_urls(it) == peer_urls)
+            .find(|it| it.peer_urls == peer_urls)
         {
             None => Change::Add(Member {
                 id: MemberId(self.rng.draw()),

@@ -7,7 +7,6 @@ use ferrite_datadir::snapshot::{prepare, source};
 use ferrite_fixtures as fixtures;
 use ferrite_lifecycle::answer::adopted_history;
 use ferrite_lifecycle::history::Verdict;
-use ferrite_lifecycle::succession::real_urls;
 use ferrite_node::Event;
 use ferrite_node::handle::sender_check::Gatekeeper as _;
 use ferrite_node::recovery::log_fault;
@@ -111,7 +110,7 @@ impl Site {
             .cluster()
             .members
             .values()
-            .flat_map(real_urls)
+            .flat_map(|it| it.peer_urls.clone())
             .collect();
         let (own, has_version) = (
             running.history.own().clone(),

@@ -6,7 +6,6 @@ use ferrite_lifecycle::flags::check_unused;
 use ferrite_lifecycle::history::{Verdict, has_published};
 use ferrite_lifecycle::rejoin::{self, Change, Facts, Link};
 use ferrite_lifecycle::start::{self, Directory, Removal, Step};
-use ferrite_lifecycle::succession::real_urls;
 use ferrite_proto::MemberId;
 
 use crate::logs::{BOOTSTRAPPED, Entry, FOREIGN, JOINED, LogId, RESTORED, name_of};
@@ -303,7 +302,7 @@ impl Model {
             let mut entries = cluster
                 .members
                 .values()
-                .filter(|m| real_urls(m) == self.flags[gone].own_urls());
+                .filter(|m| m.peer_urls == self.flags[gone].own_urls());
             if let (Some(member), None) = (entries.next(), entries.next()) {
                 let (next, log) = self.commit(
                     state,
@@ -427,7 +426,7 @@ impl Model {
         {
             let mut members = self.logs[log].cluster.members.values();
             require(
-                members.all(|m| real_urls(m) != self.flags[gone].own_urls()),
+                members.all(|m| m.peer_urls.clone() != self.flags[gone].own_urls()),
                 gone,
                 "returns after its removal",
             )?;

@@ -82,7 +82,7 @@ impl<R> RaftStage<R> {
 
     /// Answers after a sync, because a member that is cut off has nothing else to write that would show a slow disk.
     fn answer_challenge(&mut self, challenge: &Message, effects: &mut Effects<R>) {
-        let mut answer = Message {
+        let answer = Message {
             msg_type: MessageType::MsgPreVoteResp as i32,
             from: self.params.id,
             to: challenge.from,
@@ -91,7 +91,6 @@ impl<R> RaftStage<R> {
             context: challenge.context.clone(),
             ..Message::default()
         };
-        self.note_output(&mut answer);
         effects.persist.push(self.sync_job(vec![answer]));
     }
 

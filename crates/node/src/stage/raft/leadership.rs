@@ -165,24 +165,18 @@ impl<R> RaftStage<R> {
     /// Takes what the gate says about elections. A leader that is restrained steps down.
     pub fn follow_gate(&mut self, gate: &Gate) {
         self.gate.clone_from(gate);
-        if let Some(addresses) = &mut self.addresses {
-            addresses.note_moves(gate.moves());
-        }
-        if gate.is_held() {
+        if !self.may_lead() {
             self.raw.set_campaign_allowed(false);
         }
     }
 
     pub(super) fn tick_leadership(&mut self) {
-        if let Some(entry) = self.gate.committed() {
-            self.raw.learn_commit(entry);
-        }
         // A witness does not acknowledge the removal of the leader.
         if self.has_witness() && self.witnesses.own_removal > Some(self.leadership.committed) {
             self.hand_over_if_stuck();
         }
         let gives_way = self.tick_disks() | self.tick_removed_leader() | self.tick_held_change();
-        (self.raw).set_campaign_allowed(!gives_way && !self.gate.is_held());
+        (self.raw).set_campaign_allowed(!gives_way && self.may_lead());
         self.early_votes.tick();
         if self.raw.is_leader() && self.excuses_silence() && !self.is_transferring() {
             self.raw.tick_heartbeat();

@@ -4,7 +4,6 @@
 //! Proposals and messages arrive as inputs. [`Effects::persist`] goes to the log stage and [`Effects::apply`] to the
 //! apply stage. Both report completion as inputs.
 
-mod addresses;
 mod catch_up;
 mod changes;
 mod database;
@@ -29,8 +28,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ferrite_apply::AppliedPosition;
 use ferrite_injected_bugs::{injected_bug, invariant, rare_branch};
-use ferrite_lifecycle::gate::{Gate, Restraint};
-use ferrite_lifecycle::join::addresses::Addresses;
+use ferrite_lifecycle::gate::Gate;
 use ferrite_membership::Cluster;
 use ferrite_proto::raftpb::{
     ConfChange, ConfState, Entry, HardState, Message, MessageType, Snapshot,
@@ -320,7 +318,6 @@ pub struct RaftStage<R> {
     unsent: Unsent,
     succession: Option<Succession>,
     early_votes: EarlyVotes,
-    addresses: Option<Addresses>,
     priorities: Priorities,
     disks: Disks,
     databases: Databases,
@@ -356,7 +353,6 @@ impl<R> RaftStage<R> {
             last_hard_state: hard_state,
             databases: Databases::default(),
             unstored: Unstored::default(),
-            addresses: None,
             priorities: Priorities::default(),
             witnesses: Witnesses::default(),
             deferred: None,
@@ -386,6 +382,23 @@ impl<R> RaftStage<R> {
             is_stopping: false,
             fault_told: false,
         }
+    }
+
+    /// Reads the applied membership and the log, before the first step.
+    pub fn begin(&mut self, cluster: &Cluster) {
+        let log = self.raw.storage().log();
+        self.witnesses.note_entries(log, self.params.id);
+        self.witnesses.note_membership(cluster);
+    }
+
+    /// The term and the index of the last entry.
+    fn log_end(&self) -> (Term, LogIndex) {
+        let last = self.raw.last_index();
+        (self.raw.entry_term(last).unwrap_or_default(), last)
+    }
+
+    fn may_lead(&self) -> bool {
+        self.gate.may_lead(self.log_end())
     }
 
     /// The leader and the log indexes.
@@ -490,10 +503,8 @@ impl<R> RaftStage<R> {
     }
 
     fn ignores(&self, message: &Message) -> bool {
-        let asks_for_vote =
-            || changes::is_vote_request(message) && !wire::is_commit_notice(message);
-        self.ignored.contains(&message.from)
-            || (self.gate.restraint() == Restraint::NoVote && asks_for_vote())
+        let own = || (self.raw.basic_status().hard_state, self.log_end());
+        self.ignored.contains(&message.from) || !self.gate.admits_message(message, own)
     }
 
     fn handle_input(&mut self, input: Input<R>, effects: &mut Effects<R>) {
@@ -519,7 +530,7 @@ impl<R> RaftStage<R> {
                 {
                     match message.msg_type() {
                         MessageType::MsgProp => self.receive_forwarded(message, effects),
-                        _ => self.receive(message, effects),
+                        _ => self.step_message(message, effects),
                     }
                 }
             }
@@ -558,7 +569,7 @@ impl<R> RaftStage<R> {
                 effects
                     .rejected_messages
                     .extend(self.compare_membership(index, &cluster));
-                self.note_membership(index, &cluster);
+                self.witnesses.note_membership(&cluster);
             }
             Input::DatabaseDurable { index, conf_state } => self.durable(index, conf_state),
             Input::TransferLeader(to) => self.transfer_to(to),
@@ -620,7 +631,7 @@ impl<R> RaftStage<R> {
         self.unstored.end_write(&done.entries);
         self.is_untouched &= done.entries.is_empty() && done.snapshot.is_none();
         // A stall has ended, and the acknowledgement of this write may complete a transfer before the next tick.
-        self.raw.set_campaign_allowed(!self.gate.is_held());
+        self.raw.set_campaign_allowed(self.may_lead());
         if let Some(hard_state) = done.hard_state {
             self.raw.storage_mut().set_hard_state(hard_state);
             self.changes.note_stored(hard_state.commit);
@@ -724,7 +735,6 @@ impl<R> RaftStage<R> {
             self.early_votes.mark(&mut message);
             self.state_priority(&mut message);
             self.address_witness(&mut message);
-            self.note_output(&mut message);
             if message.msg_type() == MessageType::MsgSnap
                 && let Some(metadata) = message
                     .snapshot

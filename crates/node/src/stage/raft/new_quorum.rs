@@ -94,7 +94,7 @@ impl<R> RaftStage<R> {
         }
         match origin {
             Origin::Caller(checked_at) => self.propose_change(change, checked_at, effects),
-            Origin::Follower(message) => self.receive(*message, effects),
+            Origin::Follower(message) => self.step_message(*message, effects),
         }
     }
 
@@ -102,7 +102,7 @@ impl<R> RaftStage<R> {
     fn would_block_writes(&self, change: &ConfChange) -> bool {
         let is_own_removal = (change.change_type, change.node_id)
             == (ConfChangeType::ConfChangeRemoveNode as i32, self.params.id);
-        (is_own_removal && self.is_indispensable()) || self.moves_needed_voter(change)
+        is_own_removal && self.is_indispensable()
     }
 
     /// Whether the voters after a change are a quorum only with one that lacks this entry.

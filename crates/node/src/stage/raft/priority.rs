@@ -211,12 +211,6 @@ impl<R> RaftStage<R> {
             || (is_new && has_acknowledged && !self.witnesses.ids.contains(&id))
     }
 
-    /// For a leader: whether a member has stored what was committed a stall ago.
-    pub(super) fn has_earlier_commits(&self, id: MemberId) -> bool {
-        let committed = self.priorities.committed[1];
-        (self.raw.progress()).any(|(of, it)| of == id && it.matched >= committed)
-    }
-
     /// For a leader: whether a voter answers its heartbeats.
     pub(super) fn is_heard(&self, id: MemberId) -> bool {
         (self.priorities.followers.get(&id)).is_some_and(|it| it.heard_ticks > 0)
@@ -318,7 +312,7 @@ impl<R> RaftStage<R> {
         };
         for probe in (self.priorities.trial).next_probes(ticks >= election_ticks, next_context) {
             // It has no term, because etcd ends if it must forward a message that has one.
-            let mut message = Message {
+            let message = Message {
                 msg_type: MessageType::MsgReadIndex as i32,
                 from: id,
                 to: probe.through,
@@ -329,7 +323,6 @@ impl<R> RaftStage<R> {
                 context: vec![0; probe.padding_bytes].into(),
                 ..Message::default()
             };
-            self.note_output(&mut message);
             effects.send.push(message);
         }
     }

@@ -3,9 +3,9 @@
 use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::raftpb::{ConfChange, Message};
 use ferrite_proto::{LogIndex, Term};
+use ferrite_witness::wire;
 use prost::Message as _;
 
-use super::addresses::changes;
 use super::changes::is_change;
 use super::new_quorum::Origin;
 use super::{Effects, Input, Proposal, RaftStage};
@@ -71,12 +71,10 @@ impl<R> RaftStage<R> {
             return self.hold_forwarded(message);
         }
         // A membership change travels alone.
-        let change = changes(&message.entries).next();
+        let change = message.entries.iter().find_map(wire::change_in);
         match change {
-            Some((_, change)) => {
-                self.take_change(&change, Origin::Follower(Box::new(message)), effects)
-            }
-            None => self.receive(message, effects),
+            Some(change) => self.take_change(&change, Origin::Follower(Box::new(message)), effects),
+            None => self.step_message(message, effects),
         }
     }
 

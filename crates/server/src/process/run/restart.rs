@@ -47,6 +47,9 @@ impl Program {
     pub(super) async fn restart_if_replaced(&self, process: Process) {
         let id = hex(process.observe().id());
         let cause = match process.supervisor.config().join {
+            _ if process.supervisor.has_promised() => {
+                "this member leaves its cluster for etcdutl recover"
+            }
             Some(_) => "this member was removed, and asks the cluster whether it may return",
             None => "a rejoin has replaced the ID of this data directory",
         };

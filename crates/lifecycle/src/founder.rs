@@ -1,0 +1,157 @@
+//! Keeps a wiped voter with static flags from voting acknowledged writes away.
+//!
+//! Its flags give it the ID that it had. If no member remembers that ID, it cannot be told from a founder that starts late. So every
+//! founder is careful until it has caught up.
+//!
+//! # Why this is safe
+//!
+//! 1. A candidate whose log has no entry of a leader wins only by a quorum of such logs. That is a first start.
+//! 2. For anything else the founder needs a floor: the highest term and the newest log that *all* other voters have stated since it
+//!    began. A quorum is not enough, because the silent voter may hold its lost vote, or count its lost acknowledgement.
+//! 3. Each lost vote was for a term up to the floor, so the founder votes only in later ones, and follows no earlier leader.
+//! 4. Each entry that it has helped to commit is in the newest log, so it votes for no older log until it has that log itself.
+//!
+//! A voter of etcd states neither term nor log, and sets no floor.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ferrite_injected_bugs::injected_bug;
+use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
+use ferrite_proto::raftpb::{HardState, Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId, Term};
+use serde::{Deserialize, Serialize};
+
+use crate::answer::{Answer, Answers, Running};
+use crate::directory::Identity;
+use crate::history::has_begun;
+
+/// What a founder may do in raft. Its own log decides when that ends, so a restart changes nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Care {
+    /// No answer has shown a leader. It takes part in a first election, and follows the candidate of its vote.
+    First,
+    /// An answer has shown a leader. It gives no further vote.
+    Late,
+    /// All other voters have answered.
+    Floor(Floor),
+}
+
+/// The most that the other voters have stated. The default restrains nothing, and is what `etcdutl trust` sets.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Floor {
+    /// The highest term.
+    pub term: Term,
+    /// The term and the index of the last entry in the newest log.
+    pub log_end: (Term, LogIndex),
+}
+
+impl Care {
+    /// Whether a founder whose log has this end is an ordinary member.
+    pub fn is_over(self, log_end: (Term, LogIndex)) -> bool {
+        match self {
+            Care::First | Care::Late => log_end.0 > BOOTSTRAP_TERM,
+            Care::Floor(floor) => log_end >= floor.log_end && log_end.0 >= floor.term,
+        }
+    }
+
+    /// Whether the founder may campaign.
+    pub fn may_campaign(self, log_end: (Term, LogIndex)) -> bool {
+        self == Care::First || self.is_over(log_end)
+    }
+
+    /// Whether raft may handle a message. `own` is the founder's hard state.
+    pub fn admits(self, message: &Message, own: HardState, log_end: (Term, LogIndex)) -> bool {
+        use MessageType::{MsgApp, MsgHeartbeat, MsgPreVote, MsgSnap, MsgTimeoutNow, MsgVote};
+        if self.is_over(log_end) || injected_bug!("founder-is-careless") {
+            return true;
+        }
+        match (message.msg_type(), self) {
+            (MsgPreVote | MsgVote, Care::First) => message.log_term <= BOOTSTRAP_TERM,
+            (MsgPreVote | MsgVote, Care::Late) => false,
+            (MsgPreVote | MsgVote, Care::Floor(floor)) => {
+                message.term > floor.term
+                    && ((message.log_term, message.index) >= floor.log_end
+                        || injected_bug!("floor-has-no-log"))
+            }
+            (MsgApp | MsgHeartbeat | MsgSnap | MsgTimeoutNow, Care::Floor(floor)) => {
+                message.term >= floor.term
+            }
+            (MsgApp | MsgHeartbeat | MsgSnap | MsgTimeoutNow, _) => {
+                own.vote != MemberId::NONE && (message.term, message.from) == (own.term, own.vote)
+            }
+            _ => true,
+        }
+    }
+}
+
+/// Whether a member has had a leader.
+pub(crate) fn shows_leader(member: &Running) -> bool {
+    has_begun(&member.cluster)
+        || member
+            .role()
+            .is_some_and(|it| it.log_end.0 > BOOTSTRAP_TERM)
+}
+
+/// What the other voters have answered to one process of a founder.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct RollCall {
+    /// The peer URLs of each voter that any answer lists.
+    voters: BTreeMap<MemberId, Vec<String>>,
+    /// The IDs that have answered, or are removed.
+    settled: BTreeSet<MemberId>,
+    floor: Floor,
+}
+
+impl RollCall {
+    /// Takes the answers of a round, and returns the care that follows from them.
+    pub fn note(&mut self, care: Care, own: Identity, answers: &Answers) -> Care {
+        if matches!(care, Care::Floor(_)) {
+            return care;
+        }
+        let mut is_late = care == Care::Late;
+        self.settled.insert(own.member_id);
+        for (url, answer) in answers.iter().filter(|(_, it)| !it.contradicts(own)) {
+            if let Answer::Running(member) = answer {
+                is_late |= shows_leader(member);
+                self.note_member(url, member);
+            }
+        }
+        let excused = match injected_bug!("founder-asks-a-quorum") {
+            true => self.voters.len().saturating_sub(2) / 2,
+            false => 0,
+        };
+        match !self.voters.is_empty() && self.missing().count() <= excused {
+            true if is_late => Care::Floor(self.floor),
+            _ if is_late => Care::Late,
+            _ => Care::First,
+        }
+    }
+
+    fn note_member(&mut self, url: &String, member: &Running) {
+        let cluster = &member.cluster;
+        self.voters
+            .extend(cluster.voters().map(|it| (it.id, it.peer_urls.clone())));
+        self.settled.extend(&cluster.removed);
+        match member.role() {
+            None => {
+                let listed = cluster.voters().find(|it| it.peer_urls.contains(url));
+                self.settled.extend(listed.map(|it| it.id));
+            }
+            // Raft has not reported its state yet.
+            Some(role) if role.term == Term::ZERO || role.log_end.1 < role.applied => {}
+            Some(role) => {
+                self.settled.insert(role.id);
+                self.floor.term = self.floor.term.max(role.term);
+                self.floor.log_end = self.floor.log_end.max(role.log_end);
+            }
+        }
+    }
+
+    /// The peer URLs of each voter that has not answered.
+    pub fn missing(&self) -> impl Iterator<Item = &Vec<String>> {
+        let voters = self.voters.iter();
+        voters.filter_map(|(id, urls)| (!self.settled.contains(id)).then_some(urls))
+    }
+}
