@@ -121,8 +121,16 @@ pub(crate) fn is_removed(
 
 /// Returns the URL of a member that lists an ID which a sole voter has never had. That voter would have committed the addition, so
 /// its disk is from before the cluster grew. `cluster` must have all committed changes, and be newer than the answers.
-pub(crate) fn outgrown_at(own: Identity, cluster: &Cluster, answers: &Answers) -> Option<String> {
-    let is_unknown = |id: &MemberId| cluster.member(*id).is_none() && !cluster.is_removed(*id);
+/// `logged` are further IDs in its log.
+pub(crate) fn outgrown_at(
+    own: Identity,
+    cluster: &Cluster,
+    logged: &[MemberId],
+    answers: &Answers,
+) -> Option<String> {
+    let is_unknown = |id: &MemberId| {
+        cluster.member(*id).is_none() && !cluster.is_removed(*id) && !logged.contains(id)
+    };
     let found = of_cluster(own, answers).find(|(_, it)| it.cluster.members.keys().any(is_unknown));
     found
         .filter(|_| is_sole_voter(cluster, own.member_id))

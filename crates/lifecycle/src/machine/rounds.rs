@@ -242,9 +242,10 @@ impl Machine {
         if !self.joins() {
             return Vec::from_iter(self.store());
         }
-        let has_replayed = seen.leads() || seen.applied.1 >= seen.committed.max(LogIndex(1));
-        let outgrown =
-            outgrown_at(seen.identity, &seen.cluster, &believed).filter(|_| has_replayed);
+        // A learner may apply an addition before its leader does.
+        let has_replayed = seen.applied.1 >= seen.committed.max(LogIndex(1));
+        let outgrown = outgrown_at(seen.identity, &seen.cluster, &self.run.logged, &believed)
+            .filter(|_| has_replayed);
         self.record.is_outgrown |= outgrown.is_some();
         self.run.outgrown_at = outgrown.or(self.run.outgrown_at.take());
         self.note_recovery(seen, &found.answers);

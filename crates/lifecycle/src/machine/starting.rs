@@ -351,7 +351,7 @@ impl Machine {
             true => record.for_new_log(own),
             false => record.owned_by(own),
         };
-        self.run.is_restart = !beginning.is_new;
+        (self.run.is_restart, self.run.logged) = (!beginning.is_new, place.newest.member_ids());
         Arc::make_mut(&mut self.gate).is_forced = beginning.is_forced;
         let is_sole = is_sole_voter(&place.newest, own.member_id);
         let first = match self.start.is_late {

@@ -83,6 +83,8 @@ pub(super) struct RunState {
     /// What restrains it as a founder.
     pub(super) care: Option<Care>,
     pub(super) roll: RollCall,
+    /// The members at the end of its log when it started. A crash may have lost the commit index of the last addition.
+    pub(super) logged: Vec<MemberId>,
     /// The URL at which it has found that it is outgrown.
     pub(super) outgrown_at: Option<String>,
     /// See [`Gate`].
