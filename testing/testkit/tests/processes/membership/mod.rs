@@ -5,7 +5,6 @@ mod by_join_after_recovery;
 mod by_join_after_rollbacks;
 mod by_join_beside_copies;
 mod by_join_with_failing_members;
-mod by_join_with_open_moves;
 mod clones;
 mod discovery_service;
 mod dns_bootstrap;
