@@ -45,8 +45,6 @@ pub(crate) struct SimulatedHost<'a> {
     at: usize,
     seen: Option<Observation>,
     has_ended: Cell<bool>,
-    /// The URL in an operator's `etcdutl trust`.
-    pub(crate) trusted: Option<String>,
 }
 
 impl<'a> SimulatedHost<'a> {
@@ -57,7 +55,6 @@ impl<'a> SimulatedHost<'a> {
             at,
             seen: network.observe(at),
             has_ended: false.into(),
-            trusted: None,
         }
     }
 
@@ -107,12 +104,9 @@ impl Host for SimulatedHost<'_> {
         self.network.clock()
     }
 
-    /// The simulated transport reads the routes from the supervisor.
     fn follow(&self, gate: &Gate) {
-        if self.member.config.join.is_some() {
-            self.network
-                .push(self.at, Input::Gate(Box::new(gate.clone())));
-        }
+        self.network
+            .push(self.at, Input::Gate(Box::new(gate.clone())));
     }
 
     fn end(&self) {
@@ -150,10 +144,4 @@ impl Host for SimulatedHost<'_> {
     }
 
     async fn pause(&self) {}
-
-    async fn trusted(&self) -> Option<String> {
-        self.trusted.clone()
-    }
-
-    async fn confirm_trust(&self) {}
 }

@@ -32,21 +32,16 @@ impl Member {
     fn introduction(&self, to: &Member) -> Option<Introduction> {
         let own = self.running.as_ref()?;
         let leads = own.stages.raft.leadership().is_leader;
-        let history = own.history.introduction(own.cluster(), leads, to.id);
-        Some(
-            self.supervisor
-                .gate()
-                .introduce(own.cluster(), to.id, history),
-        )
+        Some(own.history.introduction(own.cluster(), leads, to.id))
     }
 
     /// How this member judges a request of `sender`.
     pub(crate) fn judge(&self, sender: &Member) -> Verdict {
         let cluster_id = |it: &Running| it.history.own().identity().cluster_id;
         match (&self.running, &sender.running, sender.introduction(self)) {
-            (Some(own), Some(its), Some(stated)) if cluster_id(own) == cluster_id(its) => own
-                .history
-                .judge(&self.supervisor.gate(), own.cluster(), sender.id, stated),
+            (Some(own), Some(its), Some(stated)) if cluster_id(own) == cluster_id(its) => {
+                own.history.judge(own.cluster(), sender.id, stated)
+            }
             _ => Verdict::Refuse,
         }
     }
@@ -58,23 +53,17 @@ impl Member {
         };
         self.supervisor
             .gate()
-            .admits(own.cluster(), other.id, sender, &other.config.peer_urls)
+            .admits(own.cluster(), other.id, sender)
     }
 
     /// Whether the transport of this member connects to another one.
     pub(crate) fn dials(&self, other: &Member) -> bool {
         let own = self.running.as_ref().map(Running::cluster);
-        own.is_some_and(|it| {
-            let route = |id: &_| self.supervisor.gate().urls_of(it, *id);
-            it.members
-                .keys()
-                .filter_map(route)
-                .any(|urls| urls == other.config.peer_urls)
-        })
+        own.is_some_and(|it| (it.members.values()).any(|it| it.peer_urls == other.config.peer_urls))
     }
 
     /// Whether the transports of two members exchange messages.
-    pub(crate) fn is_routed_with(&self, other: &Member) -> bool {
+    pub(crate) fn is_linked_with(&self, other: &Member) -> bool {
         self.admits(other) && other.admits(self)
     }
 }
@@ -132,7 +121,7 @@ impl Network for PeerPorts<'_> {
             *to == at
                 || ((self.reaches)(at, *to)
                     && is_admitted
-                    && self.members[at].is_routed_with(other)
+                    && self.members[at].is_linked_with(other)
                     && running.cluster().member(other.id).is_some())
         };
         let linked = self.members.iter().enumerate().filter(is_linked);

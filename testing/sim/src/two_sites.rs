@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use ferrite_datadir::witness_file;
 use ferrite_lifecycle::rejoin::Change;
+use ferrite_node::handle::sender_check::Gatekeeper as _;
 use ferrite_node::stage::raft::Input;
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId};
@@ -654,7 +655,7 @@ impl Sites {
                         return Err("a leader of Ferrite sends a value to the witness".into());
                     }
                     witness
-                        .receive(message)
+                        .receive(message, &self.members[WITNESS].supervisor.gate())
                         .map_err(|fault| fault.to_string())?;
                 }
                 (Some(to), _) => self.push(to, Input::Peer(message)),

@@ -2,8 +2,8 @@
 //! disk from before the cluster grew.
 
 use ferrite_lifecycle::State;
+use ferrite_lifecycle::command::Command;
 use ferrite_membership::ClusterId;
-use ferrite_node::handle::sender_check::Gatekeeper as _;
 use ferrite_proto::LogIndex;
 use ferrite_wal::memfs::MemFs;
 
@@ -146,23 +146,12 @@ impl Site {
         self.steps(40)
     }
 
-    /// The operator follows the advice of a member that stays out, or that has outlived the members which it lists.
-    pub(super) fn order_to_trust(&mut self, at: usize) -> Option<String> {
-        let member = &self.members[at];
-        let waits = member
-            .supervisor
-            .view()
-            .waits
-            .iter()
-            .any(|it| it.state == State::History);
-        let (leader, cluster) =
-            (self.joins() && waits && !member.is_drill).then(|| self.leader())??;
-        let own = self.running(at)?.cluster();
-        let is_outgrown =
-            own.voters().count() < cluster.voters().count() && member.supervisor.gate().is_held();
-        let is_out = own.id == cluster.id && (is_outgrown || cluster.is_removed(member.id));
-        let url = is_out.then(|| self.members[leader].config.peer_urls[0].clone())?;
-        self.stats.count("orders to trust a cluster");
-        Some(url)
+    /// The operator follows the advice of a member whose disk is from before its cluster grew.
+    pub(super) fn order_to_trust(&mut self, at: usize) {
+        let supervisor = &self.members[at].supervisor;
+        let waits = (supervisor.view().waits.iter()).any(|it| it.state == State::History);
+        let leader = self.leader().filter(|_| waits && self.joins());
+        let url = leader.map(|(leader, _)| self.members[leader].config.peer_urls[0].clone());
+        supervisor.command(url.map(|url| (self.tick, Command::Trust(Some(url)))));
     }
 }

@@ -22,8 +22,7 @@ use std::time::{Duration, Instant};
 use ferrite_datadir::disk::Disk;
 use ferrite_datadir::history_file::read_identity;
 use ferrite_lifecycle::history::{History, has_published};
-use ferrite_lifecycle::rejoin::is_under_way;
-use ferrite_node::handle::sender_check::Gatekeeper as _;
+use ferrite_lifecycle::succession::returning_voter;
 use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::Message;
 use ferrite_wal::memfs::MemFs;
@@ -244,7 +243,7 @@ impl Site {
         };
         (cluster.members.len(), cluster.voters().count()) == (self.members.len(), self.founders)
             && cluster.members.values().all(has_published)
-            && !is_under_way(cluster)
+            && returning_voter(cluster).is_none()
             && (0..self.members.len()).all(agrees)
     }
 
@@ -333,14 +332,13 @@ impl Site {
                     .filter(|m| ferrite_lifecycle::history::has_published(m));
                 let published = Vec::from_iter(published.map(|m| m.id));
                 format!(
-                    "{} is {:x} with {:x?}, leader {:x}, commit {}, untouched {is_untouched}, members {members:x?}, published {published:x?}, at {:?}, routes {:x?}, {:?}",
+                    "{} is {:x} with {:x?}, leader {:x}, commit {}, untouched {is_untouched}, members {members:x?}, published {published:x?}, at {:?}, {:?}",
                     name(at),
                     own.member_id,
                     own.history,
                     seen.leader,
                     seen.committed,
                     self.members[at].config.peer_urls,
-                    self.members[at].supervisor.gate().routes(),
                     Vec::from_iter(
                         self.members[at]
                             .supervisor

@@ -138,12 +138,8 @@ impl Site {
             let id = self.propose(at, put(&key));
             self.machines[at].requests.insert(id, Some(key));
         }
-        let trusted = self.order_to_trust(at);
-        self.machines[at].is_removed |= self.with_ports(at, |_, ports| {
-            let mut host = ports.host(at);
-            host.trusted = trusted;
-            host.run_round()
-        });
+        self.order_to_trust(at);
+        self.machines[at].is_removed |= self.with_ports(at, |_, ports| ports.host(at).run_round());
         self.with_ports(at, |site, ports| {
             let lacks_mark = site.machines[at].serves && own.identity().history.mark.is_none();
             let seen = lacks_mark.then(|| ports.observe(at))??;
@@ -243,7 +239,7 @@ impl Site {
             }
             let id = message.to;
             let receives = |it: &Member| {
-                it.id == id && (!self.joins() || self.members[from].is_routed_with(it))
+                it.id == id && (!self.joins() || self.members[from].is_linked_with(it))
             };
             let to = self.members.iter().position(receives);
             let to = to.filter(|to| self.connect(from, *to));

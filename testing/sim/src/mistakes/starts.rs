@@ -74,7 +74,12 @@ impl Site {
                     .run(*recovered, seed, &self.plan, now)
                     .map_err(|error| error.to_string())?;
             }
-            Ok(Attempt::Advanced | Attempt::Negotiated | Attempt::Witness(_)) => {}
+            Ok(
+                Attempt::Advanced
+                | Attempt::Negotiated
+                | Attempt::Witness(_)
+                | Attempt::Recovers(_),
+            ) => {}
             Ok(Attempt::Waits(wait)) => self.machines[at].obstacle = wait.reason,
             Err(error) => {
                 self.machines[at].obstacle = error.to_string();
