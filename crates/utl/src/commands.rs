@@ -33,7 +33,7 @@ static GLOBAL: [Flag; 2] = [
         "timeout",
         Kind::Duration,
         "10s",
-        "maximum time to wait for the lock of the database file, or for the member to accept trust; 0 waits forever",
+        "maximum time to wait for the lock of the database file, or for the reply of a running member; 0 waits forever",
     ),
     flag(
         "write-out",

@@ -142,8 +142,12 @@ pub fn run(dirs: &Directories, values: &ParsedFlags, form: OutputFormat) -> Resu
         let command = Command::Recover(proposal.recovery.clone(), consent);
         match follow(&dirs.data, &command, timeout)? {
             Ended::Recovered(id) => {
+                let others = match proposal.recovery.participants.len() {
+                    1 => "",
+                    _ => " The other processes enter it by themselves.",
+                };
                 let text = format!(
-                    "The new cluster {id:x} runs. The other processes enter it by themselves."
+                    "The new cluster {id:x} runs.{others}\nStart any member that is not listed above with an empty data directory."
                 );
                 return print(form, &Report::new(&proposal, Some(id)), &text).map(|()| true);
             }

@@ -20,6 +20,7 @@ use ferrite_mvcc::Backend;
 use ferrite_proto::etcdserverpb::AlarmType;
 use ferrite_proto::raftpb::{ConfChange, EntryType};
 use ferrite_proto::{LogIndex, Term, walpb};
+use ferrite_wal::fs::OpenMode;
 use ferrite_wal::names::snap_db_name;
 use prost::Message;
 
@@ -77,8 +78,14 @@ impl Directories {
             file.is_ok_and(|it| matches!(it.try_lock(), Err(std::fs::TryLockError::WouldBlock)))
         };
         let database = DatabaseFiles::of(&self.data).database;
-        let witness = self.member_dir().join("witness.lock");
-        [self.member_dir(), database, witness].iter().any(is_locked)
+        // A witness takes the lock of a log, which `flock` does not see.
+        let has_witness = || {
+            let path = self.member_dir().join("witness.lock");
+            let lock =
+                (Disk::real().fs().open(&path, OpenMode::Write)).and_then(|it| it.try_lock());
+            lock.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
+        };
+        [self.member_dir(), database].iter().any(is_locked) || has_witness()
     }
 
     fn lock(&self, timeout: Duration) -> Result<DiskFile, RecoverError> {

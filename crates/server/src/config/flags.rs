@@ -418,7 +418,7 @@ pub const FLAGS: &[Flag] = &[
         Kind::Text,
         "",
         CLUSTERING,
-        "Only in Ferrite: peer URLs of members, or a name with their addresses or SRV records. The member then joins, replaces a dead voter and moves by itself. A new cluster waits for etcdctl cluster init. Replaces --initial-cluster.",
+        "Only in Ferrite: peer URLs of members, or a name with their addresses or SRV records. The member then joins, and replaces a dead voter by itself. A new cluster waits for etcdctl cluster init. Replaces --initial-cluster.",
     ),
     flag(
         "cluster-size",
