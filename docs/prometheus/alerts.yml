@@ -61,7 +61,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has waited for 5 minutes"
-          description: "`etcdctl top` and its `/readyz` name the reason and the way out. See run/metrics.md, \"Waits\"."
+          description: "`etcdctl top` and its `/readyz` name the reason and the way out. See reference/messages.md, \"Reasons to wait\"."
       # The witness and a leader of Ferrite both report it. The restart of a member takes less than the 5 minutes.
       # If writes are rare, a slow member catches up between them. The witness then counts the periods.
       - alert: EtcdWritesHaveOneCopy
