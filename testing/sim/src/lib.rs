@@ -48,6 +48,7 @@ mod watchers;
 pub mod world;
 
 pub use injected_bug::InjectedBug;
+use mistakes::Scene;
 pub use plan::Stats;
 
 /// The result of a simulation.
@@ -84,8 +85,9 @@ pub fn run(seed: u64, injected_bug: Option<InjectedBug>) -> Report {
         _ => "a bug of the simulator",
     }));
     let run = || match seed % 20 {
-        0 | 5 | 10 | 15 => mistakes::run(seed, false),
-        9 | 19 => mistakes::run(seed, true),
+        0 | 5 | 10 => mistakes::run(seed, Scene::Static),
+        15 => mistakes::run(seed, Scene::Founders),
+        9 | 19 => mistakes::run(seed, Scene::Joins),
         4 => two_sites::run(seed),
         rest => world::World::new(seed, injected_bug, matches!(rest % 5, 1 | 3)).run(),
     };

@@ -74,6 +74,8 @@ pub(crate) struct PeerPorts<'a> {
     from: usize,
     /// The time, for members with `--join`.
     pub(crate) tick: u64,
+    /// The position of a witness that runs, and its state.
+    pub(crate) witness: Option<(usize, Observation)>,
     reaches: &'a dyn Fn(usize, usize) -> bool,
     proposals: RefCell<Vec<(usize, Input<u64>)>>,
 }
@@ -88,6 +90,7 @@ impl<'a> PeerPorts<'a> {
             members,
             from,
             tick: 0,
+            witness: None,
             reaches,
             proposals: RefCell::default(),
         }
@@ -111,6 +114,9 @@ impl<'a> PeerPorts<'a> {
 
 impl Network for PeerPorts<'_> {
     fn observe(&self, at: usize) -> Option<Observation> {
+        if let Some((_, seen)) = self.witness.as_ref().filter(|it| it.0 == at) {
+            return Some(seen.clone());
+        }
         let running = self.members[at].running.as_ref()?;
         let (applier, seen) = (
             running.stages.apply.applier(),

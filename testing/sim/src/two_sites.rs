@@ -5,10 +5,13 @@
 //! must come to have two copies, and the member with the higher priority must come to lead.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ferrite_datadir::history_file::HistoryFile;
 use ferrite_datadir::witness_file;
-use ferrite_lifecycle::rejoin::Change;
+use ferrite_lifecycle::observation::Observation;
+use ferrite_lifecycle::rejoin::{Change, Link};
 use ferrite_node::handle::sender_check::Gatekeeper as _;
 use ferrite_node::stage::raft::Input;
 use ferrite_proto::raftpb::{Message, MessageType};
@@ -56,6 +59,8 @@ struct Sites {
     members: Vec<Member>,
     machines: [Machine; 3],
     witness: Option<WitnessStage>,
+    /// The history of the witness, from its last start.
+    history: Option<Arc<HistoryFile>>,
     /// The rounds that a message to or from the witness takes.
     distance: u64,
     /// The link that is cut, named by the machine which it does not touch.
@@ -87,6 +92,7 @@ pub(crate) fn run(seed: u64) -> Report {
         members: Vec::new(),
         machines: Default::default(),
         witness: None,
+        history: None,
         cut: None,
         deaf: None,
         messages: Vec::new(),
@@ -142,6 +148,15 @@ impl Sites {
             // With this check, the removal of the leader would seldom reach the log beside a lost member.
             member.config.strict_reconfig_check = false;
             self.members.push(member);
+        }
+        if self.rng.per_mille(400) {
+            let late = self.rng.below(3);
+            (0..=WITNESS)
+                .filter(|at| *at != late)
+                .try_for_each(|at| self.start(at))?;
+            let ticks = self.rng.range(0, 60);
+            self.ticks(ticks)?;
+            self.stats.count("late starts at two sites");
         }
         let kinds = self.rng.subset(DISTURBANCES);
         for _ in 0..EPISODES {
@@ -447,6 +462,7 @@ impl Sites {
         let (now, member) = (self.now(), &mut self.members[at]);
         match attempt.map_err(|error| error.to_string())? {
             Attempt::Witness(it) => {
+                self.history = Some(Arc::clone(&it.history));
                 (member.id, self.witness) = (
                     it.record.id,
                     Some(WitnessStage::new(&member.config, it.record, it.history)),
@@ -524,9 +540,45 @@ impl Sites {
                 .iter_mut()
                 .zip([connected])
                 .for_each(|(it, connected)| it.core.tick(connected));
+            self.run_supervisors();
             (0..ROUNDS).try_for_each(|_| self.round())?;
         }
         Ok(())
+    }
+
+    fn observe_witness(&self) -> Option<Observation> {
+        let (core, history) = (&self.witness.as_ref()?.core, self.history.as_ref()?);
+        let record = core.record();
+        let applied = record.committed();
+        Some(Observation {
+            identity: history.identity(),
+            is_untouched: history.is_untouched(),
+            applied,
+            cluster: Arc::new(record.cluster.clone()),
+            leader: core.leader(),
+            term: record.term,
+            committed: applied.1,
+            stored: applied.1,
+            log_end: record.last(),
+            matched: BTreeMap::new(),
+            links: BTreeMap::from([(record.id, Link::Recent)]),
+            is_corrupt: false,
+            received: 0,
+        })
+    }
+
+    /// Runs a round of each process. A founder that has missed the first election needs the answers of the others.
+    fn run_supervisors(&mut self) {
+        let cut = self.cut;
+        let reaches = |from: usize, to: usize| from == to || cut != Some(3 - from - to);
+        let mut ports = PeerPorts::new(&self.members, WITNESS, &reaches);
+        ports.witness = self.observe_witness().map(|it| (WITNESS, it));
+        for at in 0..=WITNESS {
+            ports.host(at).run_round();
+        }
+        for (at, input) in ports.into_proposals() {
+            self.push(at, input);
+        }
     }
 
     fn round(&mut self) -> Outcome {

@@ -1,34 +1,31 @@
 //! Operations beside a cluster with `--join`: drills and rehearsals on further machines, a member that keeps crashing, and a
 //! disk from before the cluster grew.
 
-use ferrite_lifecycle::State;
-use ferrite_lifecycle::command::Command;
-use ferrite_membership::ClusterId;
+use ferrite_lifecycle::join::recovery::Proposal;
 use ferrite_proto::LogIndex;
 use ferrite_wal::memfs::MemFs;
 
 use super::joins::MACHINES;
-use super::{Contents, Outcome, Site, restore};
-use crate::member::{name, peer_url};
+use super::{Contents, Outcome, Site};
+use crate::member::name;
 
 impl Site {
-    fn steps(&mut self, count: u64) -> Outcome {
-        (0..count).try_for_each(|_| self.step())
-    }
-
-    fn copy_of(&mut self, at: usize) -> (MemFs, Contents) {
+    pub(super) fn copy_of(&mut self, at: usize) -> (MemFs, Contents) {
         let copy = MemFs::new(self.rng.draw());
         copy.restore(&self.members[at].disk.volume_copy());
-        (copy, Contents::default())
+        let contents = Contents {
+            last_key: None,
+            ..self.machines[at].contents.clone()
+        };
+        (copy, contents)
     }
 
     /// Starts a copy of a machine at a new address. Returns its position.
     fn add_copy(&mut self, original: usize) -> Result<usize, String> {
         let (at, volume) = (self.members.len(), self.copy_of(original));
         self.add_machine()?;
-        self.ordered.addresses += 1;
         self.members[at].config = self.members[original].config.clone();
-        self.members[at].config.peer_urls = vec![peer_url(self.ordered.addresses)];
+        self.members[at].config.peer_urls = self.new_address();
         self.members[at].is_drill = true;
         self.mount(at, Some(volume));
         Ok(at)
@@ -45,52 +42,38 @@ impl Site {
         Ok(())
     }
 
-    /// Copies of all voters form a cluster behind a firewall, which opens at any time after their first election.
+    /// Copies of all voters are recovered, with a token of their own or behind a firewall. That opens at any time afterwards.
     pub(super) fn drill(&mut self) -> Outcome {
         // Each disk must have the last change of the membership.
         self.steps(20)?;
         self.become_whole("nothing")?;
-        self.note(0, "drills with copies of all disks");
-        self.ordered.has_firewall = true;
-        for original in 0..MACHINES {
-            if self.running(original).is_some() && self.is_listed(original) {
-                self.add_copy(original)?;
+        self.ordered.has_firewall = self.rng.per_mille(500);
+        self.note(
+            0,
+            match self.ordered.has_firewall {
+                true => "drills behind a firewall",
+                false => "drills with a token of their own",
+            },
+        );
+        let originals = self.listed_machines();
+        for original in &originals {
+            let at = self.add_copy(*original)?;
+            if !self.ordered.has_firewall {
+                self.members[at].config.initial_cluster_token = "drill".into();
             }
         }
-        let leader = |site: &Site| {
-            let leads = |at: &usize| {
-                site.running(*at)
-                    .is_some_and(|it| it.stages.raft.leadership().is_leader)
-            };
-            (MACHINES..site.members.len()).find(leads)
-        };
-        let began = self.tick;
-        while leader(self).is_none() {
-            if self.tick > began + super::CALM_TICKS {
-                return Err("copies of all voters form no cluster".into());
-            }
-            self.step()?;
+        let copies = MACHINES..self.members.len();
+        let suits = |it: &Proposal| it.participants.len() == originals.len();
+        if !self.recover_running(MACHINES, copies.clone(), suits)? {
+            return Err("copies at new addresses lead without a recovery".into());
         }
+        let leader = |site: &Site| copies.clone().find(|at| site.leads(*at));
+        self.until("the first election of a drill", |site| {
+            leader(site).map(drop)
+        })?;
         let ticks = [0, 5, 80][self.rng.below(3)];
         self.steps(ticks)?;
-        if let Some(at) = leader(self) {
-            let id = self.members[MACHINES].id;
-            self.with_ports(at, |_, ports| ports.host(at).leave(id));
-        }
         self.outlast_copies()
-    }
-
-    /// Runs `etcdutl recover` on a machine. Returns the ID of the new cluster.
-    pub(super) fn recover_machine(&mut self, at: usize) -> Result<ClusterId, String> {
-        let (old, _) = self.mount(at, None);
-        let member = &self.members[at];
-        restore::recover(
-            &old,
-            &member.faulty_disk,
-            &member.config,
-            &self.tick.to_string(),
-        )
-        .map_err(|error| format!("recover: {error}"))
     }
 
     /// A recovery is rehearsed at an address of `--join`, and all members restart.
@@ -125,33 +108,18 @@ impl Site {
         Err(format!("{} keeps crashing, and is not replaced", name(at)))
     }
 
-    /// A cluster grows by two voters. A quorum of its first voters then gets its old disks back.
+    /// A sole voter grows to three, and then gets its old disk back.
     pub(super) fn roll_back(&mut self) -> Outcome {
-        // Each disk must have the last change of the membership.
+        // The disk must have the last change of the membership.
         self.steps(20)?;
         self.become_whole("nothing")?;
-        let voters = Vec::from_iter(
-            (0..MACHINES).filter(|at| self.running(*at).is_some() && self.is_listed(*at)),
-        );
-        let quorum = voters.iter().take(voters.len() / 2 + 1);
-        let disks = Vec::from_iter(quorum.map(|at| (*at, self.copy_of(*at))));
-        let size = voters.len() + 2;
-        self.ordered.size = size;
-        self.give(|orders| orders.resize(size, LogIndex::ZERO))?;
+        let at = self.listed_machines()[0];
+        let disk = self.copy_of(at);
+        self.ordered.size = 3;
+        self.give(|orders| orders.resize(3, LogIndex::ZERO))?;
         self.become_whole("a resize")?;
-        for (at, disk) in disks {
-            self.note(at, "disks from before the cluster grew");
-            self.mount(at, Some(disk));
-        }
+        self.note(at, "disks from before the cluster grew");
+        self.mount(at, Some(disk));
         self.steps(40)
-    }
-
-    /// The operator follows the advice of a member whose disk is from before its cluster grew.
-    pub(super) fn order_to_trust(&mut self, at: usize) {
-        let supervisor = &self.members[at].supervisor;
-        let waits = (supervisor.view().waits.iter()).any(|it| it.state == State::History);
-        let leader = self.leader().filter(|_| waits && self.joins());
-        let url = leader.map(|(leader, _)| self.members[leader].config.peer_urls[0].clone());
-        supervisor.command(url.map(|url| (self.tick, Command::Trust(Some(url)))));
     }
 }

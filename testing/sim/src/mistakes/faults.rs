@@ -2,19 +2,18 @@
 
 use ferrite_lifecycle::history::has_published;
 use ferrite_lifecycle::rejoin::Change;
-use ferrite_membership::Member;
 use ferrite_node::stage::raft::Input;
 use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::ConfChange;
 use ferrite_wal::fs::Fs as _;
 use ferrite_wal::memfs::MemFs;
 
-use super::restore::restore;
-use super::{Contents, Outcome, Site};
-use crate::member::peer_url;
+use super::restore::{PARTS, restore};
+use super::{Contents, Machine, Outcome, Site};
+use crate::member::{Member, name, peer_url};
 
 /// The numbers below this one stand for the faults. A frequent fault has several.
-pub(super) const KINDS: usize = 24;
+pub(super) const KINDS: usize = 25;
 
 impl Site {
     pub(super) fn fault(&mut self, kinds: &[usize]) -> Outcome {
@@ -49,12 +48,32 @@ impl Site {
             }
             21 if self.is_whole() && self.members.len() > 1 => self.copy_directory(at)?,
             22 | 23 if self.is_whole() && is_founder => self.force_new_cluster(at)?,
+            24 if self.is_whole() && self.founders > 2 => self.force_beside_quorum(at)?,
             _ => {}
         }
         if self.running(at).is_none() && self.rng.per_mille(200) {
             self.fail_disk(at, ticks);
         }
         Ok(())
+    }
+
+    /// Kills a machine, cuts it off, or lets its disk fail. The machines of a drill are spared.
+    pub(super) fn strike(&mut self) {
+        let (at, ticks) = (self.rng.below(self.members.len()), self.rng.range(1, 50));
+        if !self.is_on(at) || self.members[at].is_drill {
+            return;
+        }
+        match self.rng.below(7) {
+            0..3 => {
+                self.note(at, "kills");
+                self.stop(at, ticks);
+            }
+            3..6 => {
+                self.note(at, "partitions");
+                self.machines[at].cut_until = self.tick + ticks;
+            }
+            _ => self.fail_disk(at, ticks),
+        }
     }
 
     /// All volumes are late, and all but one return just after the first election of the second bootstrap.
@@ -125,7 +144,6 @@ impl Site {
         self.mount(at, None);
         self.machines[at].contents.has_data = true;
         let member = &mut self.members[at];
-        // A restored directory has no record of the flag, so the flag would be a new order.
         member.config.force_new_cluster = false;
         restore(
             &member.faulty_disk,
@@ -133,7 +151,12 @@ impl Site {
             token,
             revision.cast_signed(),
         )
-        .map_err(|error| format!("restore: {error}"))
+        .map_err(|error| format!("restore: {error}"))?;
+        // A restored directory has no record of the flag, so the flag is a new order.
+        match self.founders > 1 && self.rng.per_mille(200) {
+            true => self.check_force_is_refused(at, "orders to force a restore"),
+            false => Ok(()),
+        }
     }
 
     fn copy_directory(&mut self, at: usize) -> Outcome {
@@ -157,6 +180,42 @@ impl Site {
             )),
         ));
         Ok(())
+    }
+
+    /// One member restarts with `--force-new-cluster`, while the others run.
+    fn force_beside_quorum(&mut self, at: usize) -> Outcome {
+        let is_calm = |it: &Machine| it.cut_until.max(it.disk_fails_until) < self.tick;
+        if self.members[at].config.force_new_cluster || !self.machines.iter().all(is_calm) {
+            return Ok(());
+        }
+        self.stop(at, 0);
+        self.check_force_is_refused(at, "orders to force a running cluster")
+    }
+
+    /// Starts a stopped member once with `--force-new-cluster`. It must end, and change no file.
+    fn check_force_is_refused(&mut self, at: usize, what: &'static str) -> Outcome {
+        self.note(at, what);
+        let files = |site: &Site| {
+            let Member { disk, config, .. } = &site.members[at];
+            let dirs = PARTS.map(|part| config.data_dir.join(part));
+            let paths = dirs.iter().flat_map(|dir| {
+                let names = disk.list(dir).unwrap_or_default();
+                names.into_iter().map(|name| dir.join(name))
+            });
+            Vec::from_iter(paths.map(|path| (disk.content(&path), path)))
+        };
+        let before = files(self);
+        self.members[at].config.force_new_cluster = true;
+        let attempt = self.make_attempt(at);
+        self.members[at].config.force_new_cluster = false;
+        let is_refused = attempt.is_err_and(|it| it.to_string().contains("--force-new-cluster"));
+        let is_unchanged = files(self) == before;
+        self.stop(at, 0);
+        match (is_refused, is_unchanged) {
+            (true, true) => Ok(()),
+            (true, false) => Err(format!("{} changes a file before its refusal", name(at))),
+            (false, _) => Err(format!("{} takes --force-new-cluster", name(at))),
+        }
     }
 
     /// All other members are lost. The operator continues with this one, adds them again, and leaves the flag in place.
@@ -183,12 +242,7 @@ impl Site {
 
     /// The operator adds the next member as a learner, and promotes it if it is to vote.
     pub(super) fn add_members(&mut self) {
-        let leads = |at: &usize| {
-            self.machines[*at].serves
-                && self
-                    .running(*at)
-                    .is_some_and(|it| it.stages.raft.leadership().is_leader)
-        };
+        let leads = |at: &usize| self.machines[*at].serves && self.leads(*at);
         let leader = (0..self.founders).find(leads);
         let (Some(&new), Some((leader, running))) = (
             self.to_add.first(),
@@ -203,11 +257,11 @@ impl Site {
             .values()
             .find(|it| it.peer_urls == peer_urls)
         {
-            None => Change::Add(Member {
+            None => Change::Add(ferrite_membership::Member {
                 id: MemberId(self.rng.draw()),
                 peer_urls,
                 is_learner: true,
-                ..Member::default()
+                ..Default::default()
             }),
             Some(added) if !has_published(added) => return,
             Some(added) if added.is_learner && new < self.founders => Change::Promote(added.id),

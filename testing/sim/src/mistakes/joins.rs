@@ -12,16 +12,13 @@ use ferrite_lifecycle::orders::Orders;
 use ferrite_membership::{Cluster, ClusterId};
 use ferrite_node::config::JoinConfig;
 use ferrite_proto::LogIndex;
-use ferrite_wal::memfs::MemFs;
 
-use super::{Contents, Outcome, Site};
+use super::{FOR_EVER, Outcome, Site};
 use crate::host::at_once;
-use crate::member::{name, peer_url};
+use crate::member::name;
 
 pub(super) const MACHINES: usize = 5;
 const OPERATIONS: usize = 4;
-/// The pause of a machine that stays off.
-const FOR_EVER: u64 = u64::MAX / 2;
 
 /// What the operator has ordered.
 #[derive(Default)]
@@ -50,24 +47,29 @@ impl Site {
             });
         }
         self.init()?;
-        let kinds = self.rng.subset(17);
+        let kinds = self.rng.subset(22);
         for _ in 0..OPERATIONS {
             let (at, before) = (self.rng.below(MACHINES), self.voters());
             match self.rng.one_of(&kinds) {
                 0 | 1 => self.resize()?,
                 2 | 3 if before > 1 => self.leave(at)?,
                 4 | 5 if before > 2 => self.lose(at)?,
-                6..9 if before > 1 => self.copy(at)?,
+                6 | 7 if before > 1 => self.clone_voter(at)?,
+                8 | 16 => self.update(at)?,
                 9 => self.hide_all_volumes()?,
                 10 => self.recover()?,
                 11 | 12 => self.drill()?,
                 13 => self.rehearse()?,
                 14 if before > 2 => self.crash_repeatedly(at)?,
-                15 if matches!(before, 1 | 3) => self.roll_back()?,
-                _ => self.move_machines(at),
+                15 | 17 if before == 1 => self.roll_back()?,
+                17 if before > 1 => self.lose_quorum()?,
+                18 | 19 if before > 1 => self.recover_in_haste()?,
+                _ => self.move_machines(at)?,
             }
             self.disturb()?;
             self.become_whole("an operation")?;
+            self.leader()
+                .map_or(Ok(()), |(at, _)| self.check_keys(at))?;
             if self.voters() > before.max(self.ordered.size) {
                 return Err("a voter was admitted beyond the size".into());
             }
@@ -88,7 +90,7 @@ impl Site {
         self.leader().map_or(0, |(_, it)| it.voters().count())
     }
 
-    fn is_on(&self, at: usize) -> bool {
+    pub(super) fn is_on(&self, at: usize) -> bool {
         self.machines[at].down_until < FOR_EVER
     }
 
@@ -99,7 +101,14 @@ impl Site {
             .is_some_and(|it| it.peer_urls == member.config.peer_urls)
     }
 
-    /// Whether as many voters as possible serve at their URLs, and no other process runs but a copy.
+    /// The machines whose members run at their listed addresses.
+    pub(super) fn listed_machines(&self) -> Vec<usize> {
+        Vec::from_iter(
+            (0..MACHINES).filter(|at| self.running(*at).is_some() && self.is_listed(*at)),
+        )
+    }
+
+    /// Whether as many voters as possible serve at their URLs, and no other process runs.
     pub(super) fn has_all_voters(&self) -> bool {
         let Some((_, cluster)) = self.leader() else {
             return false;
@@ -123,10 +132,7 @@ impl Site {
             && serving.count() == cluster.members.len()
             && cluster.learners().count() == 0
             && cluster.members.len() >= available.count().min(self.ordered.size)
-            && running().all(|(at, it)| {
-                cluster.member(self.members[at].id).is_some()
-                    && (is_applied(it) || !self.is_listed(at))
-            })
+            && running().all(|(at, it)| self.is_listed(at) && is_applied(it))
     }
 
     /// Runs for a while with faults that lose no disk.
@@ -135,19 +141,8 @@ impl Site {
         for _ in 0..self.rng.range(30, 150) {
             let members = self.leader().map(|(_, it)| it.members.clone());
             let has_changed = members.is_some() && std::mem::replace(&mut known, members) != known;
-            let (at, ticks) = (self.rng.below(MACHINES), self.rng.range(1, 50));
-            if self.is_on(at) && self.rng.per_mille(if has_changed { 500 } else { chance }) {
-                match self.rng.below(7) {
-                    0..3 => {
-                        self.note(at, "kills");
-                        self.stop(at, ticks);
-                    }
-                    3..6 => {
-                        self.note(at, "partitions");
-                        self.machines[at].cut_until = self.tick + ticks;
-                    }
-                    _ => self.fail_disk(at, ticks),
-                }
+            if self.rng.per_mille(if has_changed { 500 } else { chance }) {
+                self.strike();
             }
             self.step()?;
         }
@@ -183,9 +178,7 @@ impl Site {
 
     /// Stores an order on a bare majority.
     pub(super) fn give(&mut self, change: impl FnOnce(&mut Orders)) -> Outcome {
-        let mut voters = Vec::from_iter(
-            (0..MACHINES).filter(|at| self.running(*at).is_some() && self.is_listed(*at)),
-        );
+        let mut voters = self.listed_machines();
         let mut orders = self.with_ports(voters[0], |site, ports| {
             at_once(
                 site.members[voters[0]]
@@ -272,70 +265,9 @@ impl Site {
         Ok(())
     }
 
-    /// Some machines get new addresses, or each that of the next one.
-    fn move_machines(&mut self, first: usize) {
-        let moved: Vec<usize> = (0..[1, 2, MACHINES][self.rng.below(3)])
-            .map(|n| (first + n) % MACHINES)
-            .collect();
-        let mut urls: Vec<Vec<String>> = moved
-            .iter()
-            .map(|at| self.members[*at].config.peer_urls.clone())
-            .collect();
-        urls.rotate_left(1);
-        let swaps = moved.len() > 1 && self.rng.per_mille(500);
-        for (at, urls) in moved.into_iter().zip(urls) {
-            self.note(
-                at,
-                if swaps {
-                    "addresses swapped"
-                } else {
-                    "addresses changed"
-                },
-            );
-            let ticks = self.rng.range(0, 20);
-            self.stop(at, ticks);
-            self.ordered.addresses += 1;
-            self.members[at].config.peer_urls = if swaps {
-                urls
-            } else {
-                vec![peer_url(self.ordered.addresses)]
-            };
-        }
-    }
-
-    /// An older copy of a voter's disk starts on a spare, while one side of the cluster or the other is cut off.
-    fn copy(&mut self, first: usize) -> Outcome {
-        let (voters, spares): (Vec<usize>, Vec<usize>) = (first..first + MACHINES)
-            .map(|at| at % MACHINES)
-            .partition(|at| self.running(*at).is_some());
-        let ([original, behind, ahead @ ..], Some(&spare)) = (&voters[..], spares.first()) else {
-            return Ok(());
-        };
-        self.note(*original, "disks copied to another address");
-        let copy = MemFs::new(self.rng.draw());
-        copy.restore(&self.members[*original].disk.volume_copy());
-        self.machines[*behind].cut_until = self.tick + 40;
-        (0..40).try_for_each(|_| self.step())?;
-        self.mount(spare, Some((copy, Contents::default())));
-        for at in ahead.iter().chain([original]) {
-            self.machines[*at].cut_until = self.tick + self.rng.range(0, 3) * 30;
-        }
-        self.disturb()?;
-        (0..60).try_for_each(|_| self.step())?;
-        self.become_whole("a copy")?;
-        for (at, is_listed) in [*original, spare].map(|at| (at, self.is_listed(at))) {
-            match is_listed {
-                // Both have published their names under this ID.
-                true => self.stop(at, 0),
-                false => drop(self.mount(at, None)),
-            }
-        }
-        Ok(())
-    }
-
     fn hide_all_volumes(&mut self) -> Outcome {
         (0..MACHINES).for_each(|at| self.swap_volume(at));
-        (0..30).try_for_each(|_| self.step())?;
+        self.steps(30)?;
         if !self.clusters().is_empty() {
             return Err("empty members bootstrap without an order".into());
         }
@@ -355,17 +287,12 @@ impl Site {
         self.disturb()?;
         if with_data.iter().any(|at| {
             self.running(*at)
-                .is_some_and(|it| it.cluster().id == ClusterId(new_id.0))
+                .is_some_and(|it| it.cluster().id == new_id)
         }) {
             return Err("a member has given its old data up for a recovered cluster".into());
         }
         for other in others() {
-            let member = &self.members[other];
-            let identity = ferrite_datadir::history_file::read_identity(
-                &member.faulty_disk,
-                &member.config.directory(),
-            );
-            if identity.is_ok_and(|it| it.is_some_and(|it| it.cluster_id != ClusterId(new_id.0))) {
+            if (self.identity_at(other)).is_some_and(|it| it.cluster_id != new_id) {
                 self.mount(other, None);
             }
         }

@@ -5,11 +5,16 @@
 //! - A follower has the same keys as its leader at the same index.
 //! - A history has one election in a term, and equal bytes at an equal index and term.
 //! - A leader has every write that its history has acknowledged.
+//! - With `--join`, a directory runs only at an address that its cluster has listed for it.
+//! - A rejoin removes a voter only while a quorum of the others has all committed entries.
 //! - No start sets a last copy aside, bootstraps beside data, or removes members without an order.
 //! - With a sound quorum the cluster ends whole by itself. Without one, restoring the members one by one makes it whole.
 
+mod addresses;
 mod bystanders;
+mod commands;
 mod faults;
+mod founders;
 mod joins;
 mod process;
 mod restore;
@@ -23,6 +28,8 @@ use ferrite_datadir::disk::Disk;
 use ferrite_datadir::history_file::read_identity;
 use ferrite_lifecycle::history::{History, has_published};
 use ferrite_lifecycle::succession::returning_voter;
+use ferrite_membership::ClusterId;
+use ferrite_node::handle::sender_check::Gatekeeper as _;
 use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::Message;
 use ferrite_wal::memfs::MemFs;
@@ -40,6 +47,19 @@ pub(crate) use starts::NoDonors;
 const FAULT_TICKS: u64 = 400;
 /// Ticks in which the cluster must become whole.
 const CALM_TICKS: u64 = 600;
+/// The pause of a machine that stays off.
+const FOR_EVER: u64 = u64::MAX / 2;
+
+/// The cluster and the faults of a run.
+#[derive(Clone, Copy)]
+pub(crate) enum Scene {
+    /// Static flags with `--auto-rejoin`, and any mistake.
+    Static,
+    /// Static flags alone, and founders that start late.
+    Founders,
+    /// `--join`.
+    Joins,
+}
 
 type Outcome = Result<(), String>;
 
@@ -54,6 +74,10 @@ struct Contents {
     is_damaged: bool,
     /// It is a copy of another member's directory.
     is_copy: bool,
+    /// The ID under which it has last run.
+    owner: Option<MemberId>,
+    /// The peer URLs at which that ID has first run, and those that `member update` has given it.
+    addresses: Vec<Vec<String>>,
 }
 
 /// The machine around a member.
@@ -62,6 +86,8 @@ struct Machine {
     contents: Contents,
     /// The volume that is not mounted, or the directory beneath the one that is.
     hidden: Option<(MemFs, Contents)>,
+    /// It has had another volume, so its operator does not know that an empty directory has never run.
+    has_lost_disk: bool,
     /// The tick before which the process does not start.
     down_until: u64,
     /// The tick until which no other machine is reachable.
@@ -92,6 +118,8 @@ pub(crate) struct Site {
     messages: Vec<(usize, u64, Message)>,
     /// The acknowledged keys, with their history.
     acknowledged: Vec<(History, String)>,
+    /// The histories, each with a cluster that a recovery has made of all its writes.
+    heirs: Vec<(History, ClusterId)>,
     /// The elections and entries of each history, by its origin and mark.
     safety: BTreeMap<(Option<i64>, Option<u64>), Safety>,
     /// The machines that an operator has still to add.
@@ -100,13 +128,16 @@ pub(crate) struct Site {
     forced: Option<usize>,
     /// The orders for members with `--join`.
     ordered: joins::Ordered,
+    recovering: commands::Recovering,
+    /// A violation that was found during a question.
+    violation: Option<String>,
     /// What has happened, for the report of a violation.
     events: Vec<String>,
     stats: Stats,
 }
 
-/// Runs one seed, with `--join` or with static flags.
-pub(crate) fn run(seed: u64, joins: bool) -> Report {
+/// Runs one seed.
+pub(crate) fn run(seed: u64, scene: Scene) -> Report {
     let mut rng = Prng::new(seed);
     let plan = Plan {
         quota_bytes: None,
@@ -123,14 +154,21 @@ pub(crate) fn run(seed: u64, joins: bool) -> Report {
         machines: Vec::new(),
         messages: Vec::new(),
         acknowledged: Vec::new(),
+        heirs: Vec::new(),
         safety: BTreeMap::new(),
         to_add: BTreeSet::new(),
         forced: None,
         ordered: joins::Ordered::default(),
+        recovering: commands::Recovering::default(),
+        violation: None,
         events: Vec::new(),
         stats: Stats::default(),
     };
-    let outcome = if joins { site.run_joins() } else { site.run() };
+    let outcome = match scene {
+        Scene::Static => site.run(),
+        Scene::Founders => site.run_founders(),
+        Scene::Joins => site.run_joins(),
+    };
     let violation = outcome.err().map(|why| {
         format!(
             "{why}; after {}; {}",
@@ -163,7 +201,7 @@ impl Site {
             self.step()?;
         }
         self.end_faults(first_bootstraps);
-        (0..80).try_for_each(|_| self.step())?;
+        self.steps(80)?;
         if self.has_sound_quorum() {
             self.stats.count("clusters that ended whole by themselves");
             // If the last fault has emptied all founders, they have bootstrapped since.
@@ -183,6 +221,7 @@ impl Site {
         self.members.push(member);
         self.machines.push(Machine::default());
         self.mount(at, None);
+        self.machines[at].has_lost_disk = false;
         Ok(())
     }
 
@@ -192,6 +231,7 @@ impl Site {
 
     fn step(&mut self) -> Outcome {
         self.tick += 1;
+        self.pass_commands();
         for at in 0..self.members.len() {
             if self.machines[at].disk_fails_until == self.tick {
                 // A write may have failed unnoticed, and then the process must end.
@@ -209,14 +249,29 @@ impl Site {
             self.deliver()?;
             (0..self.members.len()).try_for_each(|at| self.run_stages(at))?;
         }
-        Ok(())
+        self.violation.take().map_or(Ok(()), Err)
+    }
+
+    fn steps(&mut self, count: u64) -> Outcome {
+        (0..count).try_for_each(|_| self.step())
+    }
+
+    /// Runs until `look` returns a value.
+    fn until(&mut self, what: &str, look: impl Fn(&mut Site) -> Option<()>) -> Outcome {
+        for _ in 0..CALM_TICKS {
+            if look(self).is_some() {
+                return Ok(());
+            }
+            self.step()?;
+        }
+        Err(format!("{what} does not end"))
     }
 
     fn become_whole(&mut self, after: &str) -> Outcome {
         for _ in 0..CALM_TICKS {
             if self.is_whole() {
                 // Each member makes durable what it knows of the others.
-                (0..10).try_for_each(|_| self.step())?;
+                self.steps(10)?;
                 if !self.joins() || self.is_whole() {
                     return Ok(());
                 }
@@ -263,8 +318,20 @@ impl Site {
             _ => true,
         };
         let voters = || newest.cluster().voters();
+        let process_of = |id| (self.members.iter()).find(|it| it.running.is_some() && it.id == id);
+        // A careful founder needs the answers of all voters.
+        let are_all_running = voters().all(|voter| process_of(voter.id).is_some());
+        let votes = |member: &&Member| {
+            let seen = member
+                .running
+                .as_ref()
+                .map(|it| it.stages.raft.leadership());
+            let gate = member.supervisor.gate();
+            are_all_running || seen.is_some_and(|it| gate.may_lead((it.last_term, it.last_index)))
+        };
         let present = voters()
-            .filter(|voter| running().any(|it| it.history.own().identity().member_id == voter.id));
+            .filter_map(|voter| process_of(voter.id))
+            .filter(votes);
         self.members.iter().all(belongs)
             && own.history.mark.is_some()
             && present.count() > voters().count() / 2
@@ -272,6 +339,10 @@ impl Site {
 
     fn running(&self, at: usize) -> Option<&Running> {
         self.members[at].running.as_ref()
+    }
+
+    fn leads(&self, at: usize) -> bool {
+        (self.running(at)).is_some_and(|it| it.stages.raft.leadership().is_leader)
     }
 
     fn now(&self) -> Instant {
@@ -308,6 +379,7 @@ impl Site {
         self.stop(at, ticks);
         let (fs, contents) =
             volume.unwrap_or_else(|| (MemFs::new(self.rng.draw()), Contents::default()));
+        self.machines[at].has_lost_disk = true;
         let member = &mut self.members[at];
         member.disk.set_free_bytes(None);
         member.faulty_disk = Disk::with_fs(Arc::new(fs.clone()), self.plan.segment_bytes);
@@ -319,7 +391,12 @@ impl Site {
 
     fn describe(&self) -> String {
         let describe = |at: usize| match self.running(at) {
-            None => format!("{} is down: {}", name(at), self.machines[at].obstacle),
+            None => format!(
+                "{} is down at {:?}: {}",
+                name(at),
+                self.members[at].config.peer_urls,
+                self.machines[at].obstacle
+            ),
             Some(it) => {
                 let (seen, own) = (it.stages.raft.leadership(), it.history.own().identity());
                 let members = it.cluster().members.values().map(|m| (m.id, m.is_learner));

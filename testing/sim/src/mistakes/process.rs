@@ -6,7 +6,7 @@ use ferrite_datadir::fault_marker::Marker;
 use ferrite_datadir::snapshot::{prepare, source};
 use ferrite_fixtures as fixtures;
 use ferrite_lifecycle::answer::adopted_history;
-use ferrite_lifecycle::history::Verdict;
+use ferrite_lifecycle::history::{History, Verdict};
 use ferrite_node::Event;
 use ferrite_node::handle::sender_check::Gatekeeper as _;
 use ferrite_node::recovery::log_fault;
@@ -97,9 +97,7 @@ impl Site {
     /// What a running member does in one tick.
     pub(super) fn run_tasks(&mut self, at: usize) -> Outcome {
         self.push(at, Input::Tick);
-        if !self.members[at].is_drill {
-            self.check_leader(at)?;
-        }
+        self.check_leader(at)?;
         if !self.rng.per_mille(300) {
             return Ok(());
         }
@@ -138,7 +136,6 @@ impl Site {
             let id = self.propose(at, put(&key));
             self.machines[at].requests.insert(id, Some(key));
         }
-        self.order_to_trust(at);
         self.machines[at].is_removed |= self.with_ports(at, |_, ports| ports.host(at).run_round());
         self.with_ports(at, |site, ports| {
             let lacks_mark = site.machines[at].serves && own.identity().history.mark.is_none();
@@ -168,12 +165,17 @@ impl Site {
         if !is_settled || running.led.replace(seen.term) == Some(seen.term) {
             return Ok(());
         }
-        let history = running.history.own().identity().history;
-        match self
-            .acknowledged
-            .iter()
-            .find(|(of, key)| *of == history && !has_key(running, key))
-        {
+        self.check_keys(at)
+    }
+
+    /// A member that has applied all committed entries must have the writes of its history, and of those that it has inherited.
+    pub(super) fn check_keys(&self, at: usize) -> Outcome {
+        let Some(running) = self.running(at) else {
+            return Ok(());
+        };
+        let own = running.history.own().identity();
+        let is_owed = |of: History| of == own.history || self.heirs.contains(&(of, own.cluster_id));
+        match (self.acknowledged.iter()).find(|(of, key)| is_owed(*of) && !has_key(running, key)) {
             Some((_, key)) => Err(format!(
                 "{} leads without the acknowledged key {key}",
                 name(at)
@@ -238,8 +240,11 @@ impl Site {
                 continue;
             }
             let id = message.to;
+            // An ID can run at several addresses. A connection needs one side that lists the other.
             let receives = |it: &Member| {
-                it.id == id && (!self.joins() || self.members[from].is_linked_with(it))
+                let sender = &self.members[from];
+                let is_dialed = || sender.dials(it) || it.dials(sender);
+                it.id == id && (!self.joins() || (sender.is_linked_with(it) && is_dialed()))
             };
             let to = self.members.iter().position(receives);
             let to = to.filter(|to| self.connect(from, *to));
@@ -296,9 +301,8 @@ impl Site {
         let (Some(running), machine) = (&self.members[at].running, &mut self.machines[at]) else {
             return Ok(());
         };
-        let mut history = running.history.own().identity().history;
-        // Without a mark, two bootstraps cannot be told apart. A drill has the mark of another log.
-        history.mark.take_if(|_| self.members[at].is_drill);
+        let history = running.history.own().identity().history;
+        // Without a mark, two bootstraps cannot be told apart.
         if history.mark.is_some() {
             let safety = self.safety.entry((history.origin, history.mark));
             output.check(self.members[at].id, safety.or_default())?;

@@ -20,8 +20,10 @@ use ferrite_wal::memfs::MemFs;
 use prost::Message as _;
 use tempfile::TempDir;
 
+use super::commands::BUMP_REVISION;
+
 /// The directories of a member.
-const PARTS: [&str; 3] = ["member", "member/snap", "member/wal"];
+pub(super) const PARTS: [&str; 3] = ["member", "member/snap", "member/wal"];
 
 /// A directory in memory, where the system has one. Syncs take no time there.
 fn scratch() -> std::io::Result<TempDir> {
@@ -117,7 +119,7 @@ pub(super) fn recover(
         settings: Settings {
             name: config.name.clone(),
             peer_urls: config.peer_urls.clone(),
-            bump_revision: 1_000,
+            bump_revision: BUMP_REVISION,
         },
         token: token.to_owned(),
         output: output(disk),

@@ -5,8 +5,12 @@ use std::io::Read;
 use bytes::Bytes;
 use ferrite_datadir::history_file::read_identity;
 use ferrite_lifecycle::start::Removal;
+use ferrite_membership::Member;
+use ferrite_node::StartError;
 use ferrite_node::recovery::recover::Recovered;
+use ferrite_node::stage::raft::Input;
 use ferrite_peer::{BoxError, RevisionsRequest, SnapshotOffer, SnapshotRequest};
+use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message};
 use ferrite_supervisor::repair::Donors;
 use ferrite_supervisor::start::{Attempt, Start, after_removal};
@@ -45,14 +49,42 @@ impl Site {
         ports.tick = self.tick;
         let result = ask(self, &ports);
         for (leader, proposal) in ports.into_proposals() {
+            if let Input::ProposeConfChangeAt { change, .. } = &proposal {
+                self.check_removal(leader, change);
+            }
             self.push(leader, proposal);
         }
         result
     }
 
-    pub(super) fn attempt(&mut self, at: usize) -> Outcome {
+    /// Checks a leader's proposal if it removes a voter for a rejoin.
+    fn check_removal(&mut self, leader: usize, change: &ConfChange) {
+        let names_successor = change.change_type == ConfChangeType::ConfChangeRemoveNode as i32
+            && Member::from_json(&change.context).is_ok_and(|it| it.id != MemberId::NONE);
+        let Some(own) = self.running(leader).filter(|_| names_successor) else {
+            return;
+        };
+        let voters = Vec::from_iter(own.cluster().voters().map(|it| it.id));
+        if !voters.contains(&change.node_id) {
+            return;
+        }
+        let committed = own.stages.raft.leadership().committed;
+        let current = self.members.iter().filter(|it| {
+            let seen = it.running.as_ref().map(|it| it.stages.raft.leadership());
+            voters.contains(&it.id) && seen.is_some_and(|it| it.last_index >= committed)
+        });
+        if current.count() <= voters.len() / 2 {
+            self.violation = Some(format!(
+                "{} removes a voter without a current quorum",
+                name(leader)
+            ));
+        }
+        self.stats.count("voters removed for a rejoin");
+    }
+
+    pub(super) fn make_attempt(&mut self, at: usize) -> Result<Attempt, StartError> {
         self.members[at].begin_start();
-        let attempt = self.with_ports(at, |site, members| {
+        self.with_ports(at, |site, members| {
             let member = &site.members[at];
             Start {
                 supervisor: &member.supervisor,
@@ -62,7 +94,11 @@ impl Site {
                 donors: &NoDonors,
             }
             .attempt()
-        });
+        })
+    }
+
+    pub(super) fn attempt(&mut self, at: usize) -> Outcome {
+        let attempt = self.make_attempt(at);
         self.machines[at].down_until = self.tick + self.rng.range(1, 6);
         match attempt {
             Ok(Attempt::Started(recovered)) => {
@@ -74,12 +110,8 @@ impl Site {
                     .run(*recovered, seed, &self.plan, now)
                     .map_err(|error| error.to_string())?;
             }
-            Ok(
-                Attempt::Advanced
-                | Attempt::Negotiated
-                | Attempt::Witness(_)
-                | Attempt::Recovers(_),
-            ) => {}
+            Ok(Attempt::Advanced | Attempt::Negotiated | Attempt::Witness(_)) => {}
+            Ok(Attempt::Recovers(consent)) => self.recover_survivor(at, consent)?,
             Ok(Attempt::Waits(wait)) => self.machines[at].obstacle = wait.reason,
             Err(error) => {
                 self.machines[at].obstacle = error.to_string();
@@ -109,10 +141,19 @@ impl Site {
         {
             return Err("repeats --force-new-cluster");
         }
+        let peer_urls = self.members[at].config.peer_urls.clone();
         if recovered.restarted {
-            return Ok(());
+            // A start that has failed may have left a new log.
+            if contents.owner != Some(recovered.member_id) {
+                let contents = &mut self.machines[at].contents;
+                (contents.owner, contents.addresses) = (Some(recovered.member_id), vec![peer_urls]);
+                return Ok(());
+            }
+            let is_listed = contents.addresses.contains(&peer_urls);
+            return is_listed.then_some(()).ok_or("runs at an unlisted address");
         }
         if last.is_some()
+            && self.members[at].config.maintenance.auto_rejoin
             && !self.joins()
             && self.machines[..self.founders]
                 .iter()
@@ -135,7 +176,11 @@ impl Site {
                 "joins"
             },
         );
-        self.machines[at].contents = Contents::default();
+        self.machines[at].contents = Contents {
+            owner: Some(recovered.member_id),
+            addresses: vec![peer_urls],
+            ..Contents::default()
+        };
         // Two directories that join under one ID before it is published are copies of one disk, which is a known limit.
         // The hidden one may be a founder's directory that has not reached the mark.
         let (config, own) = (&self.members[at].config, recovered.history.identity());
@@ -172,7 +217,9 @@ impl Site {
             )
             .transpose()
         });
-        if matches!(removal, Some(Ok(Removal::Replaced))) {
+        if self.members[at].supervisor.has_promised() {
+            self.note(at, "members that left raft for a recovery");
+        } else if matches!(removal, Some(Ok(Removal::Replaced))) {
             self.note(at, "directories that returned after a rejoin");
         }
         if removal.is_some() {
