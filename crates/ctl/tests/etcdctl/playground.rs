@@ -255,12 +255,15 @@ fn the_tools_know_the_witness_of_a_playground() {
     utl(&check, "is a witness");
     utl(&at("takeover check"), "the same on all 2 members");
     let data_dir = playground.data_dir("etcd-02");
-    for command in ["verify", "defrag --data-dir", "recover --data-dir"] {
+    for command in ["verify", "defrag --data-dir"] {
         utl(&format!("{command} {}", data_dir.display()), "of a witness");
     }
+    let recover = format!("recover --dry-run --data-dir {}", data_dir.display());
+    utl(&recover, "needs no recovery");
 
     playground.press("k3");
     playground.await_line("etcd-02 has ended");
+    utl(&recover, "of a witness");
     ctl(TOP, "witness (AWAY)");
     playground.press("3");
     ctl(TOP, "3 of 3 members");

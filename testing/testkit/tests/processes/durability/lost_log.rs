@@ -288,13 +288,21 @@ async fn a_voter_whose_log_has_its_own_removal_is_told_how_to_become_a_cluster_o
     assert_eq!(get(&client, KEY).await.as_deref(), Some("yes"));
 }
 
+/// Starts a member with `--force-new-cluster`. The others can reach it, but it gets no answer that would refuse the flag.
+fn force_without_answers(cluster: &Cluster, forced: &Member) {
+    let others = (0..cluster.members().len()).filter(|index| *index != forced.index());
+    others.for_each(|index| cluster.refuse_peer_connections(index));
+    forced.start_once_with(&["--force-new-cluster".to_owned()]);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs failpoints"]
 async fn a_forced_member_takes_no_entry_of_its_old_leader_while_it_applies_the_removals() {
     let _turn = beside_others().await;
     let builder = Cluster::builder().members(3).election_ms(ELECTION_MS);
     let slow = r#"beforeApplyOneConfChange=sleep("500ms")"#;
-    let cluster = builder.variable("GOFAIL_FAILPOINTS", slow).start().await;
+    let builder = builder.variable("GOFAIL_FAILPOINTS", slow);
+    let cluster = builder.partitionable().start().await;
     let leader = cluster.leader().await;
     let forced = cluster.member((leader + 1) % 3);
     put(&cluster.client(forced.index()), KEY, "yes").await;
@@ -303,7 +311,9 @@ async fn a_forced_member_takes_no_entry_of_its_old_leader_while_it_applies_the_r
     for key in ["old1", "old2", "old3", "old4"] {
         put(&cluster.client(leader), key, "v").await;
     }
-    forced.start_once_with(&["--force-new-cluster".to_owned()]);
+    force_without_answers(&cluster, forced);
+    forced.await_log("serving peer traffic").await;
+    cluster.heal();
     forced.ready(WAIT_TIMEOUT).await;
     assert_eq!(get(&cluster.client(forced.index()), "old4").await, None);
 }
@@ -313,6 +323,7 @@ async fn a_forced_member_obeys_no_leader_that_has_joined_in_its_absence() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .members(5)
+        .partitionable()
         .extra_args(&["--auto-rejoin"])
         .start()
         .await;
@@ -334,11 +345,12 @@ async fn a_forced_member_obeys_no_leader_that_has_joined_in_its_absence() {
     cluster.move_leader(1).await;
     let obstacle = forced.data_dir().join("member/history.tmp");
     std::fs::create_dir(&obstacle).expect("a directory");
-    forced.start_once_with(&["--force-new-cluster".to_owned()]);
+    force_without_answers(&cluster, forced);
     ends_with(forced, 1, "write the history file").await;
     std::fs::remove_dir(&obstacle).expect("the directory");
-    forced.start_once_with(&["--force-new-cluster".to_owned()]);
+    force_without_answers(&cluster, forced);
     forced.ready(WAIT_TIMEOUT).await;
+    cluster.heal();
     put(&client, KEY, "forced").await;
     forced.kill9();
     forced.start();

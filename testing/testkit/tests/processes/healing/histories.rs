@@ -8,6 +8,7 @@ use ferrite_testkit::{
     wait_until,
 };
 
+use super::founders::trust;
 use super::mistakes::{add_voter, mount, unmount};
 use super::rejoin::{filled_cluster, id_of, votes_again, wipe};
 use super::{etcdutl, fill, serves_all};
@@ -31,6 +32,13 @@ pub(super) fn restore(member: &Member, snapshot: &Path, more: &[&str]) {
 }
 
 pub(super) fn try_restore(member: &Member, snapshot: &Path, more: &[&str]) -> Outcome {
+    let own = restore_arguments(member);
+    let arguments = own.iter().map(String::as_str).chain(more.iter().copied());
+    etcdutl(&Vec::from_iter(arguments), snapshot)
+}
+
+/// The arguments with which `etcdutl` restores a member, without the snapshot.
+pub(super) fn restore_arguments(member: &Member) -> Vec<String> {
     let flags = [
         "--name",
         "--data-dir",
@@ -38,18 +46,10 @@ pub(super) fn try_restore(member: &Member, snapshot: &Path, more: &[&str]) -> Ou
         "--initial-cluster=",
         "--initial-cluster-token",
     ];
-    let command = member.command(Ferrite);
-    let own = command
-        .iter()
-        .map(String::as_str)
-        .filter(|it| flags.iter().any(|flag| it.starts_with(flag)));
-    let arguments = [
-        &["snapshot", "restore", "--skip-hash-check"],
-        &own.collect::<Vec<_>>()[..],
-        more,
-    ]
-    .concat();
-    etcdutl(&arguments, snapshot)
+    let command = member.command(Ferrite).into_iter();
+    let own = command.filter(|it| flags.iter().any(|flag| it.starts_with(flag)));
+    let words = ["snapshot", "restore", "--skip-hash-check"].map(str::to_owned);
+    words.into_iter().chain(own).collect()
 }
 
 /// Waits until a member that serves no client names this reason in its log and in `/readyz`.
@@ -422,21 +422,8 @@ async fn a_late_founder_votes_for_etcd_at_a_new_peer_url() {
     let flags = ["listen-peer-urls", "initial-advertise-peer-urls"];
     (cluster.member(1)).start_once_with(&flags.map(|flag| format!("--{flag}={url}")));
     cluster.member(2).start();
+    trust(cluster.member(2)).await;
     put_until_accepted(&cluster.client(1), "after").await;
-}
-
-#[tokio::test]
-#[ignore = "needs ETCD_ORACLE_DIR"]
-async fn a_founder_that_starts_after_the_loss_of_a_member_votes_for_etcd() {
-    let _shared = beside_others().await;
-    for late in [Ferrite, Witness] {
-        let cluster = Cluster::builder().kinds(&[Ferrite, Etcd, late]).build();
-        cluster.members()[..2].iter().for_each(Member::start);
-        put_until_accepted(&cluster.client(1), "before").await;
-        cluster.members()[..2].iter().for_each(Member::kill9);
-        cluster.members()[1..].iter().for_each(Member::start);
-        put_until_accepted(&cluster.client(1), "after").await;
-    }
 }
 
 #[tokio::test]
@@ -551,33 +538,6 @@ async fn a_restore_that_has_met_a_leader_of_etcd_stays_usable() {
         .iter()
         .for_each(|it| it.start_as(Ferrite));
     serves_all(&cluster, 2).await;
-}
-
-#[tokio::test]
-async fn a_restore_with_a_left_over_force_flag_leaves_one_cluster() {
-    let _shared = beside_others().await;
-    let cluster = Cluster::builder().members(3).start().await;
-    fill(&cluster.client(0)).await;
-    let snapshot = snapshot_of(&cluster).await;
-    let (forced, others) = (cluster.member(0), &cluster.members()[1..]);
-    for is_late in [false, true] {
-        cluster.members().iter().for_each(wipe);
-        (cluster.members().iter()).for_each(|member| restore(member, &snapshot, &[]));
-        if is_late {
-            others.iter().for_each(Member::start);
-            serves_all(&cluster, 1).await;
-        }
-        forced.start_once_with(&["--force-new-cluster".to_owned()]);
-        serves_all(&cluster, 0).await;
-        if !is_late {
-            others.iter().for_each(Member::start);
-        }
-        for member in others {
-            member.exit(WAIT_TIMEOUT).await;
-            assert!(member.log_contains("permanently removed"));
-        }
-        put(&cluster.client(0), "later", "1").await;
-    }
 }
 
 #[tokio::test]

@@ -79,34 +79,30 @@ async fn a_volume_that_returns_after_a_rejoin_finds_its_way_back_also_without_it
 }
 
 #[tokio::test]
-async fn a_volume_that_returns_during_a_rejoin_votes_at_once_and_keeps_its_id() {
+#[ignore = "needs failpoints"]
+async fn a_volume_that_returns_during_a_rejoin_continues_it() {
     let _shared = beside_others().await;
     let builder = Cluster::builder()
         .members(3)
         .election_ms(STABLE_ELECTION_MS);
     let cluster = filled_cluster(builder.snapshot_count(5).catchup_entries(2)).await;
     cluster.move_leader(0).await;
-    let (member, id) = (cluster.member(2), id_of(&cluster, 0, 2).await);
+    let (member, lost) = (cluster.member(2), id_of(&cluster, 0, 2).await);
     unmount(member);
     member.start_once_in(
         &[("GOFAIL_FAILPOINTS", "raftBeforeSave=sleep(600000)")],
         &[],
     );
     member.await_log("serving peer traffic").await;
-    has_members(&cluster, 4, async || {}).await;
     cluster
         .member(0)
         .await_log("its successor has not caught up")
         .await;
-    fill(&cluster.client(0)).await;
-    cluster.member(1).kill9();
+    let members = calls::members(&cluster.client(0)).await;
+    assert!(members.len() == 3 && members.iter().all(|it| it.id != lost));
+    put(&cluster.client(0), "meanwhile", "1").await;
     mount(member);
-    member.ready(WAIT_TIMEOUT).await;
-    put(&cluster.client(2), "with-the-old-id", "1").await;
-    eventually("the rejoin is undone", WAIT_TIMEOUT, async || {
-        listed(&cluster, 0, member).await.filter(|it| it.id == id)
-    })
-    .await;
+    votes_again(&cluster, 2, lost).await;
 }
 
 #[tokio::test]

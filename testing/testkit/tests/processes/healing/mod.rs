@@ -1,6 +1,8 @@
 //! A member notices damage, passes on no wrong byte, and heals itself.
 
 mod flips;
+mod forced;
+mod founders;
 mod histories;
 mod index_file;
 mod mistakes;

@@ -1,8 +1,7 @@
 //! The reads and syncs of a database file hang, while the log is sound.
 
 use ferrite_testkit::{
-    Client, Cluster, Member, ServerKind, WAIT_TIMEOUT, calls, pb, put_until_accepted, requests,
-    wait_until,
+    Client, Cluster, Member, WAIT_TIMEOUT, calls, pb, put_until_accepted, requests, wait_until,
 };
 use tokio_stream::StreamExt as _;
 
@@ -220,26 +219,7 @@ async fn members_whose_databases_all_hang_keep_their_leader_and_their_clients() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_the_quorum_needs_goes_on_storing_entries() {
     let _turn = beside_others().await;
-    needed_member_stores_entries(&cold_cluster().await).await;
-}
-
-/// The heartbeats of such a leader also carry addresses.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_member_with_join_that_the_quorum_needs_goes_on_storing_entries() {
-    let _turn = beside_others().await;
-    let cluster = stopped_cluster().await;
-    for member in cluster.members() {
-        member.start_as_with(
-            ServerKind::Ferrite,
-            &["--join", cluster.member(0).peer_url()],
-        );
-    }
-    cluster.wait_healthy().await;
-    cluster.move_leader(0).await;
-    needed_member_stores_entries(&cluster).await;
-}
-
-async fn needed_member_stores_entries(cluster: &Cluster) {
+    let cluster = cold_cluster().await;
     let (member, other, value) = (cluster.member(0), cluster.client(1), "v".repeat(1_000_000));
     cluster.member(2).kill9();
     hang(member);

@@ -207,9 +207,8 @@ async fn among_five_voters_a_leader_stays_while_the_witness_would_refuse_all_oth
     put_until_accepted(&cluster.client(3), "at the other site").await;
 }
 
-#[tokio::test]
-async fn the_member_with_the_only_copy_moves_to_another_address() {
-    let _shared = beside_others().await;
+/// Returns two sites with `--join`, in which the first member runs and has the only copy of a write.
+async fn joined_with_one_copy() -> Cluster {
     let cluster = two_sites(Ferrite, Ferrite).build();
     let urls = Vec::from_iter(cluster.members().iter().map(|it| it.peer_url()));
     let join = format!("--join={}", urls.join(","));
@@ -221,11 +220,52 @@ async fn the_member_with_the_only_copy_moves_to_another_address() {
     put_until_accepted(&cluster.client(1), "two copies").await;
     cluster.member(1).terminate().await;
     put_until_accepted(&cluster.client(0), "one copy").await;
+    cluster
+}
+
+#[tokio::test]
+async fn the_member_with_the_only_copy_keeps_its_id_at_an_updated_address() {
+    let _shared = beside_others().await;
+    let cluster = joined_with_one_copy().await;
+    let (id, url) = (third_voter(&cluster, "m0").await.id, new_url());
+    wait_until("the member is updated", async || {
+        let peer_urls = vec![url.clone()];
+        let update = pb::MemberUpdateRequest { id, peer_urls };
+        let mut members = cluster.client(0).cluster();
+        members.member_update(update).await.is_ok()
+    })
+    .await;
+    cluster.member(0).terminate().await;
+    cluster.member(1).start();
+    start_at(&cluster, 0, &url, &[]);
+    put_until_accepted(&cluster.client(1), "after the update").await;
+    assert!(calls::get(&cluster.client(1), "one copy").await.is_some());
+    assert_eq!(third_voter(&cluster, "m0").await.id, id);
+}
+
+#[tokio::test]
+async fn a_recovery_beside_the_witness_finds_the_only_copy_at_another_address() {
+    let _shared = beside_others().await;
+    let cluster = joined_with_one_copy().await;
     cluster.member(0).terminate().await;
     cluster.member(1).start();
     start_at(&cluster, 0, &new_url(), &[]);
-    put_until_accepted(&cluster.client(1), "after the move").await;
+    cluster.member(0).await_log("takes no part in raft").await;
+    let dir = cluster.member(WITNESS).data_dir().display().to_string();
+    let recover = |more: &str| {
+        let words = ["recover", "--data-dir", &dir, more];
+        run(&ferrite_program("etcdutl"), &words, 2 * WAIT_TIMEOUT)
+    };
+    wait_until("all three processes answer", async || {
+        let shown = recover("--dry-run").stdout;
+        shown.contains("m0 has the newest log. No acknowledged write") && shown.contains("\nm1 ")
+    })
+    .await;
+    let outcome = recover("--timeout=30s");
+    assert_eq!(outcome.code(), Some(0), "{}", outcome.text());
+    put_until_accepted(&cluster.client(1), "after the recovery").await;
     assert!(calls::get(&cluster.client(1), "one copy").await.is_some());
+    third_voter(&cluster, "m2+witness").await;
 }
 
 #[tokio::test]

@@ -239,7 +239,7 @@ async fn a_salvaged_snapshot_can_be_restored() {
 }
 
 #[tokio::test]
-async fn one_member_of_three_serves_only_when_it_is_forced() {
+async fn one_member_of_three_serves_only_after_a_recovery() {
     let _shared = beside_others().await;
     let cluster = filled(Cluster::builder().members(3)).await;
     let (member, expected) = (cluster.member(0), served(&cluster).await);
@@ -253,7 +253,8 @@ async fn one_member_of_three_serves_only_when_it_is_forced() {
         Some(0)
     );
     cluster.members().iter().for_each(Member::kill9);
-    start(member, &["--force-new-cluster"]).await;
+    success(etcdutl(&["recover", "--data-dir", text(member.data_dir())]));
+    start(member, &[]).await;
     // The log still had the values of the damaged sector.
     assert_eq!(served(&cluster).await, expected);
 }
