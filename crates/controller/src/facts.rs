@@ -3,17 +3,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ferrite_lifecycle::answer::{Answer, Running};
+use ferrite_lifecycle::join::recovery::Holding;
 use ferrite_membership::{ClusterId, Member};
 use ferrite_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
-/// An operator's order to recover.
+/// An order to recover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RecoveryOrder {
     /// The ordinal of the survivor.
     pub survivor: usize,
     /// Tells orders with the same survivor apart.
     pub attempt: u64,
+}
+
+impl RecoveryOrder {
+    /// The attempt in an order of the controller. The chart's values begin at 1.
+    pub(crate) const OWN_ATTEMPT: u64 = 0;
+
+    /// Whether the controller has given the order, and not an operator.
+    pub fn is_own(self) -> bool {
+        self.attempt == Self::OWN_ATTEMPT
+    }
 }
 
 /// The values of the chart that concern the controller.
@@ -85,13 +96,21 @@ impl Pod {
         self.answer.as_ref()?.running()
     }
 
-    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
-        self.answer.as_ref()?.cluster_id()
+    /// The statement of a member that has a sound log and stays out of raft, as at an unlisted address.
+    pub(crate) fn outside_raft(&self) -> Option<&Holding> {
+        let answer = self.answer.as_ref()?;
+        let holding = answer.holding().filter(|it| it.log.is_some());
+        holding.filter(|_| matches!(answer, Answer::Starting(_)))
     }
 
-    /// Whether its member states that it has no log with which it could vote.
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
+        let held = self.outside_raft().map(|it| it.identity.cluster_id);
+        held.or(self.answer.as_ref()?.cluster_id())
+    }
+
+    /// Whether its member states that it has no log. One that asks for a new ID at an unlisted address still has its log.
     pub(crate) fn lacks_log(&self) -> bool {
-        self.answer.as_ref().is_some_and(Answer::lacks_log)
+        self.answer.as_ref().is_some_and(Answer::lacks_log) && self.outside_raft().is_none()
     }
 
     /// Whether clients get answers from it through the service.

@@ -8,6 +8,7 @@
 //! 2. **A cluster begins once.** The permit needs all volumes to be empty, names one, and ends when any member has stated a cluster.
 //!    No pod starts on the volume of another cluster.
 //! 3. **A recovery names a cluster ID**, which it ends. It begins when every earlier pod is gone, and its order is never taken again.
+//!    The controller gives the order itself only if all pods stay out of raft, and state the sound logs of all voters.
 //! 4. **Silence permits nothing.** A member that may vote is stopped only if the others state that they can do without it, or if
 //!    the kubelets report too that no member serves.
 //! 5. **A template is tried in one pod.** No further voter loses a template that has worked, until a member runs with the new one.

@@ -24,9 +24,9 @@ pub struct Record {
     pub logs: BTreeMap<usize, StatedLog>,
     /// The recovery that is under way.
     pub recovery: Option<Recovery>,
-    /// The orders that were taken or rejected.
+    /// The operator's orders that were taken or rejected.
     pub past_orders: BTreeSet<RecoveryOrder>,
-    /// The IDs of the clusters that such orders have replaced.
+    /// The IDs of the clusters that recoveries have replaced.
     pub replaced: BTreeSet<ClusterId>,
     /// The revisions of the templates with which no member has served.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]

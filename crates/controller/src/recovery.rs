@@ -1,5 +1,7 @@
 //! The controller's side of a recovery. [`crate::preparation`] has that of the pods.
 
+use ferrite_lifecycle::answer::{Answer, Answers};
+use ferrite_lifecycle::join::recovery::Gathering;
 use ferrite_membership::ClusterId;
 use ferrite_proto::{LogIndex, Term};
 
@@ -19,12 +21,53 @@ pub(crate) fn decide(facts: &Facts, is_lost: bool, decision: &mut Decision) -> b
     decision.record.recovery.is_some()
 }
 
-/// The position of a pod's log, if its member runs in this cluster.
+/// The position of a pod's log, if its member states one of this cluster.
 fn log_end(pod: &Pod, cluster_id: Option<ClusterId>) -> Option<(Term, LogIndex)> {
-    let running = pod
-        .running()
-        .filter(|it| Some(it.cluster.id) == cluster_id)?;
-    Some(running.role().map(|it| it.log_end).unwrap_or_default())
+    let end = match pod.running() {
+        Some(running) => running.role().map(|it| it.log_end).unwrap_or_default(),
+        None => pod.outside_raft()?.log.as_ref()?.end,
+    };
+    (pod.cluster_id() == cluster_id).then_some(end)
+}
+
+/// The order for a restored namespace, where all pods are at unlisted addresses.
+///
+/// A majority is not enough there: volumes that were saved one after another are outdated copies, and any of them may be the newest.
+fn own_order(facts: &Facts, record: &Record) -> Option<RecoveryOrder> {
+    let ordinals = (0..facts.replicas)
+        .chain(record.voters.iter().copied())
+        .chain(facts.pods.keys().copied());
+    let mut answers = Answers::new();
+    for at in ordinals {
+        let pod = facts.pods.get(&at)?;
+        // With a promise, an operator runs `etcdutl recover`.
+        let is_waiting = pod.outside_raft()?.promise.is_none();
+        if !is_waiting || pod.cluster_id() != record.cluster_id || !facts.claims.contains_key(&at) {
+            return None;
+        }
+        let answer = pod.answer.as_ref()?;
+        answers.insert(answer.joiner()?.peer_urls.first()?.clone(), answer.clone());
+    }
+    let gathering = Gathering::new(answers.values().next()?.joiner()?, false, &answers);
+    let proposal = gathering.and_then(|it| it.propose()).ok()?;
+    let (all, best) = (&proposal.participants, &proposal.survivor);
+    let mut voters = best.log.as_ref()?.voters.iter();
+    let is_whole = all.len() == answers.len() && voters.all(|id| all.iter().any(|it| it.id == *id));
+    let is_best = |pod: &Pod| {
+        let joiner = pod.answer.as_ref().and_then(Answer::joiner);
+        joiner.is_some_and(|it| it.peer_urls == best.peer_urls)
+    };
+    let (survivor, _) = (facts.pods.range(..facts.replicas)).find(|(_, it)| is_best(it))?;
+    (is_whole && proposal.loss.is_none()).then_some(RecoveryOrder {
+        survivor: *survivor,
+        attempt: RecoveryOrder::OWN_ATTEMPT,
+    })
+}
+
+/// The operator's order, unless it was taken or rejected.
+fn new_order(facts: &Facts, record: &Record) -> Option<RecoveryOrder> {
+    let order = facts.settings.recovery;
+    order.filter(|it| !record.past_orders.contains(it))
 }
 
 /// A log is forgotten only with its claim, or when its member states that it lacks it.
@@ -43,10 +86,7 @@ fn note_logs(facts: &Facts, record: &mut Record) {
 
 fn take_order(facts: &Facts, is_lost: bool, decision: &mut Decision) {
     let record = &mut decision.record;
-    let order = facts
-        .settings
-        .recovery
-        .filter(|it| !record.past_orders.contains(it));
+    let order = new_order(facts, record);
     if facts.pods.values().any(|it| it.has_leader) {
         // The order must not wait for a later outage.
         record.past_orders.extend(order);
@@ -69,7 +109,7 @@ fn take_order(facts: &Facts, is_lost: bool, decision: &mut Decision) {
             && facts
                 .pods
                 .values()
-                .all(|it| it.lacks_log() || it.running().is_some());
+                .all(|it| it.lacks_log() || it.running().is_some() || it.outside_raft().is_some());
         if have_all_stated && record.cluster_id.is_some() {
             decision.waits.push(format!("no pod has the data of a voter, and this release has begun a cluster before. {WITHOUT_DATA}"));
         }
@@ -82,30 +122,20 @@ fn take_order(facts: &Facts, is_lost: bool, decision: &mut Decision) {
         ));
         return;
     }
-    if let Some(order) = order.filter(|it| it.survivor == best && best < facts.replicas) {
-        record.past_orders.insert(order);
+    let taken = match order {
+        Some(it) => (it.survivor == best && best < facts.replicas).then_some(it),
+        None => own_order(facts, record),
+    };
+    if let Some(taken) = taken {
+        record.past_orders.extend(order);
         record.is_confirmed = true;
         record.recovery = Some(Recovery {
-            order,
+            order: taken,
             phase: Phase::Announced,
         });
         return;
     }
-    let is_past = |attempt: &u64| {
-        record.past_orders.contains(&RecoveryOrder {
-            survivor: best,
-            attempt: *attempt,
-        })
-    };
-    let attempt = (1..).take_while(is_past).count() as u64 + 1;
-    let name = facts.pod_name(best);
-    let values = values_for(
-        facts,
-        RecoveryOrder {
-            survivor: best,
-            attempt,
-        },
-    );
+    let (name, values) = (facts.pod_name(best), values_for(facts, record, best));
     decision.waits.push(format!(
         "the cluster has no quorum, and {name} has the newest log in reach. If the other members cannot return, upgrade the release with --set {values}"
     ));
@@ -120,14 +150,34 @@ pub(crate) fn suspects_template(facts: &Facts, record: &Record) -> bool {
     })
 }
 
-/// The values that give an order. The chart refuses a survivor outside the stateful set.
-fn values_for(facts: &Facts, order: RecoveryOrder) -> String {
-    let (name, attempt) = (facts.pod_name(order.survivor), order.attempt);
+/// The values that give a new order. The chart refuses a survivor outside the stateful set.
+fn values_for(facts: &Facts, record: &Record, survivor: usize) -> String {
+    let orders = (1..).map(|attempt| RecoveryOrder { survivor, attempt });
+    let past = orders.take_while(|it| record.past_orders.contains(it));
+    let (name, attempt) = (facts.pod_name(survivor), past.count() + 1);
     let values = format!("recovery.survivor={name},recovery.attempt={attempt}");
-    match order.survivor < facts.replicas {
+    match survivor < facts.replicas {
         true => values,
-        false => format!("{values},members={}", order.survivor + 1),
+        false => format!("{values},members={}", survivor + 1),
     }
+}
+
+/// The status while the survivor recovers its data directory.
+fn describe(facts: &Facts, record: &Record, order: RecoveryOrder, has_failed: bool) -> String {
+    let name = facts.pod_name(order.survivor);
+    let logs = format!("kubectl logs {name} -c prepare");
+    if !has_failed {
+        return format!("{name} recovers the cluster: {logs}");
+    } else if !order.is_own() {
+        return format!(
+            "{name} cannot recover the cluster. Remove the value or name another survivor: {logs}"
+        );
+    }
+    let next = (record.logs.iter()).max_by_key(|(at, it)| (**at != order.survivor, it.end));
+    let values = values_for(facts, record, next.map_or(order.survivor, |(at, _)| *at));
+    format!(
+        "{name} cannot recover the cluster: {logs}. To withdraw this recovery, upgrade the release with --set {values}"
+    )
 }
 
 /// Returns the next phase, or `None` if the recovery is given up.
@@ -136,20 +186,18 @@ fn advance(facts: &Facts, recovery: &Recovery, decision: &mut Decision) -> Optio
         facts.pods.get(&recovery.order.survivor),
         facts.pod_name(recovery.order.survivor),
     );
-    let is_ordered = facts.settings.recovery == Some(recovery.order);
+    let is_ordered = match recovery.order.is_own() {
+        // An operator's order withdraws that of the controller.
+        true => new_order(facts, &decision.record).is_none(),
+        false => facts.settings.recovery == Some(recovery.order),
+    };
     let is_needed = is_ordered && !facts.pods.values().any(|it| it.has_leader);
     let earlier = match &recovery.phase {
         Phase::Recovering if !is_ordered => return Some(Phase::Withdrawn),
         Phase::Recovering => {
-            let text = match survivor.map(|it| it.stage) {
-                Some(Stage::PreparationFailed) => {
-                    "cannot recover the cluster. Remove the value or name another survivor"
-                }
-                _ => "recovers the cluster",
-            };
-            decision
-                .waits
-                .push(format!("{name} {text}: kubectl logs {name} -c prepare"));
+            let has_failed = survivor.is_some_and(|it| it.stage == Stage::PreparationFailed);
+            let wait = describe(facts, &decision.record, recovery.order, has_failed);
+            decision.waits.push(wait);
             None
         }
         Phase::Withdrawn => {

@@ -4,10 +4,34 @@ use std::time::Duration;
 
 use ferrite_controller::{Controller, Facts, Pod, Record, Settings, Step};
 use ferrite_lifecycle::answer::{Answer, Joiner, Program, Request, Role, Running, Starting};
+use ferrite_lifecycle::directory::Identity;
+use ferrite_lifecycle::join::recovery::{Holding, Log};
 use ferrite_membership::{Cluster, ClusterId, Member};
 use ferrite_proto::{MemberId, Term};
 
+use crate::members::Data;
 use crate::world::{LAG_TICKS, World};
+
+fn peer_urls(at: usize) -> Vec<String> {
+    vec![format!("http://etcd-{at}.etcd-peers.test.svc:2380")]
+}
+
+fn holding(data: &Data) -> Holding {
+    Holding {
+        identity: Identity {
+            cluster_id: ClusterId(data.cluster.id),
+            member_id: data.id,
+            history: Default::default(),
+        },
+        log: Some(Log {
+            end: (Term(1), data.cluster.log_end),
+            voters: data.cluster.voters.values().copied().collect(),
+        }),
+        promise: None,
+        consent: None,
+        failure: None,
+    }
+}
 
 impl World {
     pub fn run_controller(&mut self) {
@@ -64,11 +88,9 @@ impl World {
         {
             return self.heard.clear();
         }
-        let running = facts
-            .pods
-            .iter()
-            .filter(|(_, it)| matches!(it.answer, Some(Answer::Running(_))));
-        self.heard.extend(running.map(|(at, _)| self.claims[at]));
+        let has_log = |pod: &Pod| pod.answer.as_ref().and_then(Answer::holding).is_some();
+        let heard = facts.pods.iter().filter(|(_, it)| has_log(it));
+        self.heard.extend(heard.map(|(at, _)| self.claims[at]));
         let Some(recovery) = &next.recovery else {
             return;
         };
@@ -120,12 +142,16 @@ impl World {
         let data = self.volumes.get(&at);
         let orders = data.map(|it| it.cluster.orders.clone()).unwrap_or_default();
         let joiner = Some(Box::new(Joiner {
+            peer_urls: peer_urls(at),
             size: self.pods[&at].size,
             orders,
+            holding: (data.filter(|it| it.is_unlisted).or(self.voter(at))).map(holding),
             ..Joiner::default()
         }));
         let Some(data) = self.voter(at) else {
-            let request = data.map(|it| Request {
+            // A member at an unlisted address asks for an ID only while it reaches the leader of its source.
+            let asks = |it: &&Data| !it.is_unlisted || self.pods[&at].uid.is_multiple_of(2);
+            let request = data.filter(asks).map(|it| Request {
                 name: format!("etcd-{at}"),
                 former_id: it.id,
                 ..Request::default()
@@ -139,14 +165,14 @@ impl World {
         };
         let member = |at, id| Member {
             id,
-            peer_urls: vec![format!("http://etcd-{at}.etcd-peers.test.svc:2380")],
+            peer_urls: peer_urls(at),
             ..Member::default()
         };
         let members = data
             .cluster
             .voters
             .iter()
-            .map(|(at, id)| (*id, member(at, *id)))
+            .map(|(at, id)| (*id, member(*at, *id)))
             .collect();
         Answer::Running(Box::new(Running {
             cluster: Cluster {

@@ -4,6 +4,7 @@ use ferrite_controller::preparation::{self, Preparation, Volume};
 use ferrite_controller::{Controller, RecoveryOrder, Stage};
 use ferrite_membership::ClusterId;
 
+use crate::members::Cluster;
 use crate::world::{Values, World};
 
 #[derive(Clone, Copy)]
@@ -51,7 +52,7 @@ impl World {
         if self.fails(30) {
             self.follow_advice_to_recover();
         }
-        if self.status.iter().any(|it| it.contains("cannot recover")) && self.fails(30) {
+        if self.status.iter().any(|it| it.contains("Remove the value")) && self.fails(30) {
             self.upgrade(|it| it.recovery = None);
         }
         // Independent faults rarely lead to a second recovery.
@@ -89,7 +90,7 @@ impl World {
             }
         }
         // A new installation finds the claims, and no record.
-        if self.has_begun
+        if !self.volumes.is_empty()
             && self.executed_orders.is_empty()
             && self.lost_volumes.is_empty()
             && self.fails(1)
@@ -102,6 +103,9 @@ impl World {
             }
             self.upgrade(|it| (it.members, it.recovery) = (1, None));
         }
+        if self.status.is_empty() && self.fails(8) {
+            self.restore_namespace();
+        }
         if self.fails(2) {
             // Otherwise the process runs, and the API server refuses its requests.
             if self.fails(50) {
@@ -112,6 +116,49 @@ impl World {
                 "the controller is down until {}",
                 self.controller_down_until
             ));
+        }
+    }
+
+    /// The objects and the volumes of a whole cluster are saved one after another, and restored under another name.
+    fn restore_namespace(&mut self) {
+        let is_whole = |it: &Cluster| {
+            let is_current = |at| {
+                self.voter(at)
+                    .is_some_and(|own| own.cluster.id == it.id && own.cluster.log_end == it.log_end)
+            };
+            it.voters.keys().copied().eq(0..self.values.members)
+                && (0..self.values.members).all(is_current)
+        };
+        let Some(cluster) = self.serving().filter(is_whole) else {
+            return;
+        };
+        self.pods.clear();
+        self.claims.clear();
+        self.lost_volumes.clear();
+        self.volumes.retain(|at, _| cluster.voters.contains_key(at));
+        self.saved_end = cluster.log_end;
+        for at in 0..self.values.members {
+            let (claim, later) = (self.new_id(), self.below(3) as u64);
+            self.claims.insert(at, claim);
+            let data = self.volumes.get_mut(&at).unwrap();
+            data.is_unlisted = true;
+            data.cluster.log_end += later;
+            self.saved_end = self.saved_end.max(data.cluster.log_end);
+        }
+        self.controller = Controller::default();
+        match self.fails(30) {
+            true => {
+                self.note("the namespace is restored without its record");
+                // A new record does not know the orders of the source.
+                self.executed_orders.clear();
+                self.record = None;
+            }
+            false => self.note("the namespace is restored with its record"),
+        }
+        if self.fails(30) {
+            let at = self.below(self.values.members);
+            self.note(format!("etcd-{at} is missing from the backup"));
+            self.delete_claim(at);
         }
     }
 
@@ -238,6 +285,18 @@ impl World {
         })
     }
 
+    /// Whether a restored namespace needs an order although it has all volumes, because the operator has changed the values.
+    fn is_copy_for_operator(&self, cluster: &Cluster) -> bool {
+        let is_past = |order| {
+            self.record
+                .as_ref()
+                .is_some_and(|it| it.past_orders.contains(&order))
+        };
+        let has_values = cluster.voters.keys().copied().eq(0..self.values.members)
+            && self.values.recovery.is_none_or(is_past);
+        !has_values && self.volumes.values().any(|it| it.is_unlisted)
+    }
+
     /// Does what the status, the logs that it names, or docs/recover/kubernetes-recovery.md say.
     pub fn follow_status(&mut self) {
         let says = |text| self.status.iter().any(|it| it.contains(text));
@@ -250,6 +309,7 @@ impl World {
             it.voters
                 .iter()
                 .all(|(at, id)| self.volumes.get(at).is_some_and(|it| it.id == *id))
+                && !self.is_copy_for_operator(it)
         });
         assert!(
             !is_intact
@@ -260,7 +320,8 @@ impl World {
         if says("install it again") {
             self.note("the operator installs again");
             self.install();
-        } else if (says("recovers the") || says("cannot recover")) && self.values.recovery.is_some()
+        } else if (says("recovers the") || says("Remove the value"))
+            && self.values.recovery.is_some()
         {
             self.upgrade(|it| it.recovery = None);
         } else if let Some(members) = self

@@ -3,7 +3,7 @@
 //! `SEED=7` replays one run, and `SEEDS=20000` makes more runs. A tick is 3 seconds.
 //!
 //! A round of the controller is atomic, and members that run reach each other. The model has no learners, no damaged files and no
-//! `updateStrategy=OnDelete`.
+//! `updateStrategy=OnDelete`. A restored namespace takes the place of its source.
 
 mod control;
 mod events;
@@ -24,11 +24,15 @@ const PATIENCE_TICKS: u64 = 40;
 const INTERVENTIONS_MAX: u64 = 10;
 
 /// Each of these must be in some trace, or the invariants would hold for no reason.
-const MILESTONES: [&str; 17] = [
+const MILESTONES: [&str; 21] = [
     "begins by bootstrap",
     "begins by restore",
     "recovers as",
     "fails to recover",
+    "recovers by the controller's order",
+    "is restored with its record",
+    "is restored without its record",
+    "is missing from the backup",
     "sets aside",
     "phase: Withdrawn",
     "step Evict",

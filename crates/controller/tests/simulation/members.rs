@@ -29,6 +29,8 @@ pub struct Data {
     pub cluster: Cluster,
     /// The member has seen that a recovery has replaced its cluster.
     pub is_superseded: bool,
+    /// Its log lists addresses in another namespace.
+    pub is_unlisted: bool,
 }
 
 impl World {
@@ -41,7 +43,10 @@ impl World {
     /// The data of a member that takes part in raft.
     pub fn voter(&self, at: usize) -> Option<&Data> {
         self.volumes.get(&at).filter(|it| {
-            self.runs(at) && !it.is_superseded && it.cluster.voters.get(&at) == Some(&it.id)
+            self.runs(at)
+                && !it.is_superseded
+                && !it.is_unlisted
+                && it.cluster.voters.get(&at) == Some(&it.id)
         })
     }
 
@@ -164,6 +169,7 @@ impl World {
                 id: cluster.voters[&at],
                 cluster: cluster.clone(),
                 is_superseded: false,
+                is_unlisted: false,
             },
         );
     }
@@ -202,6 +208,13 @@ impl World {
 
     pub fn recover(&mut self, at: usize, order: RecoveryOrder) {
         let old = self.volumes[&at].cluster.clone();
+        if order.is_own() {
+            self.note(format!("etcd-{at} recovers by the controller's order"));
+            assert!(
+                self.volumes[&at].is_unlisted && old.log_end == self.saved_end,
+                "the controller's own order loses writes"
+            );
+        }
         let cluster = Cluster {
             id: self.new_id(),
             voters: [(at, MemberId(self.new_id()))].into(),
@@ -210,7 +223,7 @@ impl World {
         };
         self.note(format!("etcd-{at} recovers as cluster {}", cluster.id));
         assert!(
-            self.executed_orders.insert(order),
+            self.executed_orders.insert(order) || order.is_own(),
             "an order recovers twice"
         );
         assert!(

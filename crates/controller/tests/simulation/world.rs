@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ferrite_controller::preparation::{self, Preparation, Volume};
 use ferrite_controller::{Controller, Record, RecoveryOrder, Stage};
 use ferrite_membership::ClusterId;
+use ferrite_proto::LogIndex;
 
 use crate::members::Data;
 
@@ -73,6 +74,8 @@ pub struct World {
     /// The claims whose members the controller has heard since the last leader.
     pub heard: BTreeSet<u64>,
     pub has_begun: bool,
+    /// The end of the newest log in the backup from which the namespace was restored.
+    pub saved_end: LogIndex,
     pub executed_orders: BTreeSet<RecoveryOrder>,
     /// The healthy member that a broken template has taken since the last upgrade.
     pub victim: Option<usize>,

@@ -33,6 +33,12 @@ fn save_volume(namespace: &Namespace, at: usize, to: &str) {
     )));
 }
 
+fn copy_volume(from: &Namespace, at: usize, to: &Namespace) {
+    let claim = format!("data-etcd-{at}");
+    to.create_claim(&claim);
+    save_volume(from, at, &to.dir.join(claim).to_string_lossy());
+}
+
 #[test]
 #[ignore = "long run, needs kubelet"]
 fn a_restored_namespace_is_a_cluster_of_its_own() {
@@ -41,17 +47,21 @@ fn a_restored_namespace_is_a_cluster_of_its_own() {
     production.create_secret("s3", json!({"AWS_ENDPOINT_URL": "http://127.0.0.1:9", "AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "AWS_REGION": "c"}));
     production.set("backup.enabled=true,backup.place=s3://bucket/etcd,backup.credentialsSecret=s3");
     let copy = production.sibling();
-    for at in 0..3 {
-        let claim = format!("data-etcd-{at}");
-        copy.create_claim(&claim);
-        save_volume(&production, at, &copy.dir.join(claim).to_string_lossy());
+    // Only the volume that is saved last has this colour.
+    for (at, colour) in [(0, "red"), (1, "red"), (2, "blue")] {
+        production.until(
+            &format!("etcd-{at}"),
+            &format!("etcdctl put colour {colour}; etcdctl put other {at}"),
+        );
+        copy_volume(&production, at, &copy);
     }
+    production.until("etcd-0", "etcdctl put colour red");
     copy.create_claim("etcd-backup-run");
     success(copy.shell("chmod a+w etcd-backup-run"));
 
     let attach = production.detach("etcd-1");
     copy_objects(&production, &copy);
-    assert_eq!(copy.value("etcd-1", "colour"), "red");
+    assert_eq!(copy.value("etcd-1", "colour"), "blue");
     copy.until("etcd-1", "etcdctl put colour green");
     retry(|| {
         copy.kubectl("logs deployment/etcd-backup-run --container=check-namespace | grep belongs")
@@ -76,6 +86,28 @@ fn a_restored_namespace_is_a_cluster_of_its_own() {
         "upgrade etcd CHART --reuse-values --set=image.tag=next --force-conflicts {WAIT}"
     )));
     copy.assert_cluster(3, "green");
+}
+
+#[test]
+#[ignore = "long run, needs kubelet"]
+fn a_restored_namespace_that_lacks_a_volume_waits_for_the_operator() {
+    let production = Namespace::with_release("");
+    let copy = production.sibling();
+    for at in [1, 0] {
+        production.until(
+            &format!("etcd-{at}"),
+            &format!("etcdctl put colour {at}; etcdctl put other {at}"),
+        );
+        copy_volume(&production, at, &copy);
+    }
+    copy_objects(&production, &copy);
+    copy.status("recovery.survivor=etcd-0,recovery.attempt=1");
+    success(copy.kubectl("delete secret --selector=owner=helm,name=etcd"));
+    success(copy.helm("install etcd CHART --take-ownership --force-conflicts"));
+    success(copy.helm(&format!(
+        "upgrade etcd CHART --reuse-values --set=recovery.survivor=etcd-0 --force-conflicts {WAIT}"
+    )));
+    copy.assert_cluster(3, "0");
 }
 
 #[test]
