@@ -14,7 +14,12 @@
 #   compose exec --index=4 etcd sh -c 'etcdctl member leave $(hostname)'
 #   compose up -d --scale etcd=3 --no-recreate
 #
-# `compose stop` keeps the data. After `compose down` new containers start empty, and `down -v` deletes the volumes.
+# `compose stop` keeps the data. The members advertise their host names, so `compose start` may give them other addresses.
+# A change of this file or of the image gives the volumes to new containers with new host names. These wait for one command:
+#
+#   compose exec etcd etcdutl recover --data-dir=/var/lib/etcd/data
+#
+# After `compose down` new containers start empty, and `down -v` deletes the volumes.
 # There are no peer certificates, so every container in this network can join and read all data.
 
 services:
@@ -33,10 +38,16 @@ services:
     # A volume without a name, so that each container has its own.
     volumes:
       - /var/lib/etcd
+    # The shell inserts the host name, which Docker resolves for all containers in the network.
     command:
-      - etcd
-      - --join=etcd:2380
-      - --cluster-size=3
-      - --data-dir=/var/lib/etcd/data
-      - --listen-peer-urls=http://0.0.0.0:2380
-      - --listen-client-urls=http://0.0.0.0:2379
+      - sh
+      - -c
+      - >-
+        exec etcd
+        --join=etcd:2380
+        --cluster-size=3
+        --data-dir=/var/lib/etcd/data
+        --listen-peer-urls=http://0.0.0.0:2380
+        --initial-advertise-peer-urls=http://$$HOSTNAME:2380
+        --listen-client-urls=http://0.0.0.0:2379
+        --advertise-client-urls=http://$$HOSTNAME:2379

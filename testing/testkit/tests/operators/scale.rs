@@ -1,6 +1,8 @@
 //! The commands at the top of `docker-compose.scale.yml`.
 
-use std::process::Command;
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::process::{Command, Stdio};
 
 use ferrite_testkit::{WAIT_TIMEOUT, eventually};
 
@@ -57,6 +59,27 @@ impl Project {
         )
     }
 
+    /// The ID of each container, by its address.
+    fn containers(&self) -> BTreeMap<Ipv4Addr, String> {
+        let format = "--format={{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
+        let located = |id: &str| {
+            let address = output(Command::new("docker").args(["inspect", format, id]));
+            (address.trim().parse().expect("an address"), id.to_owned())
+        };
+        let ids = output(&mut self.compose("ps -q"));
+        ids.lines().map(located).collect()
+    }
+
+    /// Repeats a script in the first container until it succeeds, and returns what it has printed.
+    async fn until(&self, script: &str) -> String {
+        eventually(script, 3 * WAIT_TIMEOUT, async || {
+            let mut command = self.compose("exec -T --index=1 etcd sh -ec");
+            let ended = command.arg(script).stdin(Stdio::null()).output().ok()?;
+            (ended.status.success()).then(|| String::from_utf8_lossy(&ended.stdout).into_owned())
+        })
+        .await
+    }
+
     fn voters(&self) -> usize {
         self.sh(1, "etcdctl member list")
             .matches(", false\n")
@@ -72,7 +95,7 @@ impl Drop for Project {
 
 #[tokio::test]
 #[ignore = "needs docker"]
-async fn one_compose_service_grows_and_shrinks() {
+async fn one_compose_service_grows_shrinks_and_restarts_at_other_addresses() {
     let project = Project::new();
     project.scale(3);
     project.sh(1, "etcdctl cluster init; etcdctl put key kept");
@@ -89,5 +112,23 @@ async fn one_compose_service_grows_and_shrinks() {
     }
     project.scale(3);
     assert_eq!(project.voters(), 3);
-    project.sh(1, "etcdctl endpoint health --cluster");
+    let healthy = "etcdctl endpoint health --cluster >&2; etcdctl member list; etcdctl get key";
+    let (before, mut containers) = (project.until(healthy).await, project.containers());
+
+    // Docker gives out the lowest free address, so the last container gets that of the first one.
+    output(&mut project.compose("stop"));
+    let (_, last) = containers.pop_last().expect("three containers");
+    output(Command::new("docker").args(["start", &last]));
+    output(&mut project.compose("start"));
+    let (first_address, _) = containers.pop_first().expect("three containers");
+    assert_eq!(project.containers()[&first_address], last);
+    assert_eq!(project.until(healthy).await, before);
+
+    output(&mut project.compose("up -d --no-build --force-recreate --scale etcd=3"));
+    let recover = "etcdutl recover --data-dir=/var/lib/etcd/data";
+    project
+        .until(&format!("{recover} --dry-run | grep -c http:// | grep 3"))
+        .await;
+    project.sh(1, &format!("{recover} --timeout=60s"));
+    assert_eq!(project.until("etcdctl get key").await, "key\nkept\n");
 }
