@@ -137,6 +137,20 @@ pub fn first_lost_write(calls: &[Call], events: &[Event]) -> Option<usize> {
     (calls.iter()).position(|it| it.has_written() && !stored.contains(&it.transaction.id))
 }
 
+/// Checks the calls against the last write of each key, which is all that a recovery keeps of the history.
+pub fn check_last_writes(calls: &[Call], found: &[Option<Event>]) -> Vec<Anomaly> {
+    let is_kept = |call: &Call, write: &Write| {
+        let (Write::Append(key) | Write::Restart(key)) = write;
+        let acknowledged = call.response.as_ref().map_or(0, |it| it.revision);
+        let mut events = found.iter().flatten().filter(|it| it.key == *key);
+        events.any(|it| it.revision > acknowledged || writer(it) == Some(call.transaction.id))
+    };
+    let written = calls.iter().filter(|it| it.has_written());
+    let lost = written.filter(|call| !call.transaction.writes.iter().all(|it| is_kept(call, it)));
+    lost.map(|it| Class::LostWrite.with(format!("the recovery has lost {it:?}")))
+        .collect()
+}
+
 /// Each revision must be that of one known transaction, or of one change of the lock.
 fn check_events(calls: &[Call], events: &[Event]) -> Vec<Anomaly> {
     let ids: BTreeSet<u64> = calls.iter().map(|it| it.transaction.id).collect();

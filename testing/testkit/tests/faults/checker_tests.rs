@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::checker::{check_calls, check_leases, first_difference};
+use crate::checker::{check_calls, check_last_writes, check_leases, first_difference};
 use crate::history::Class::{self, *};
 use crate::history::{Call, Event, Guard, Response, Tenure, Transaction, Write};
 
@@ -104,6 +104,25 @@ fn lost_writes_are_refused() {
     check(&[call.clone().answered(41, 4, true)], &[], &[LostWrite]);
     // The append replaces that of transaction 2.
     check(&[call], &[put(4, "x", &[1, 3])], &[WrongWrite]);
+}
+
+#[test]
+fn a_recovery_must_keep_the_last_acknowledged_write_of_each_key() {
+    let calls = [
+        append(1, 0, &["x"]).answered(10, 2, true),
+        append(2, 20, &["x", "y"]).answered(30, 3, true),
+        append(3, 40, &["y"]),
+    ];
+    let [old, x, y] = first_events();
+    for (found, lost) in [
+        ([Some(x.clone()), Some(y.clone())], 0),
+        ([Some(x.clone()), Some(put(4, "y", &[2, 3]))], 0),
+        ([Some(old), Some(y)], 1),
+        ([Some(x.clone()), Some(put(3, "y", &[3]))], 1),
+        ([Some(x), None], 1),
+    ] {
+        assert_eq!(check_last_writes(&calls, &found).len(), lost, "{found:?}");
+    }
 }
 
 #[test]

@@ -19,7 +19,7 @@ use crate::machine::{FileSystem, Machine};
 use crate::net::{self, CLIENTS, Switch};
 
 /// How long a cluster without faults may take for anything. It only ends a run that hangs, so it is long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(90);
+pub const PATIENCE: Duration = Duration::from_secs(90);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -165,6 +165,20 @@ impl Cluster {
         }
     }
 
+    /// The one of its two peer URLs that a machine does not use.
+    pub fn unused_peer_url(&self, at: usize) -> String {
+        match self.machines[at].peer_url() == self.kind.peer_url(at) {
+            true => self.kind.second_peer_url(at),
+            false => self.kind.peer_url(at),
+        }
+    }
+
+    /// Kills the process of a machine. The next one has the other peer URL.
+    pub fn change_address(&mut self, at: usize) {
+        let url = self.unused_peer_url(at);
+        self.machines[at].set_peer_url(&url);
+    }
+
     /// Fails if a process has ended without a reason.
     pub fn check_processes(&mut self) -> Result<(), Anomaly> {
         for machine in &mut self.machines {
@@ -242,7 +256,8 @@ impl Cluster {
         Some((list.members, list.header?.member_id))
     }
 
-    fn serving_voters(&self) -> Option<Vec<Voter>> {
+    /// The voters with data, if the machines have all places in the cluster, and each of them serves.
+    pub fn serving_voters(&self) -> Option<Vec<Voter>> {
         let has_data = |at: &usize| !self.machines[*at].member.program.is_witness();
         let last_writer = {
             let records = self.recorder.records();
@@ -253,7 +268,7 @@ impl Cluster {
         for at in 0..self.machines.len() {
             let member = members
                 .iter()
-                .find(|it| it.peer_urls == [self.kind.peer_url(at)]);
+                .find(|it| it.peer_urls == [self.machines[at].peer_url()]);
             voters.extend(member.map(|it| Voter { at, id: it.id }));
         }
         let serves = |voter: &Voter| match has_data(&voter.at) {

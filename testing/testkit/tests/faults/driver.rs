@@ -1,6 +1,6 @@
 //! One run: starts a cluster and its clients, injects faults in rounds, and collects the anomalies.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Debug;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -12,9 +12,10 @@ use tokio::task::JoinHandle;
 use crate::checker;
 use crate::clients::{Session, Watcher};
 use crate::cluster::{Cluster, Voter, shuffle};
-use crate::fault::Fault;
+use crate::fault::{Fault, prepare_change};
 use crate::history::{Anomaly, Class, Event, LOCK_PREFIX, Transaction, Write};
 use crate::kind::{ELECTION_MS, Kind};
+use crate::recovery::{self, DataDir, UNLISTED};
 
 /// The key of the last write.
 const END: &str = "end";
@@ -28,8 +29,11 @@ pub fn run(kind: &Kind, faults: &[&'static Fault], time: Duration, seed: u64) ->
     let mut random = Random::of(seed);
     let cluster = Cluster::new(kind.clone(), folder.path(), Random::of(random.number()));
     let mut run = Run::start(cluster, random);
-    let anomalies =
+    let mut anomalies =
         (run.inject(faults, time).and_then(|()| run.check())).unwrap_or_else(|it| vec![it]);
+    if anomalies.is_empty() && kind.join_size.is_some() {
+        anomalies = run.change_all_addresses().unwrap_or_else(|it| vec![it]);
+    }
     run.report(seed, &anomalies);
     if !anomalies.is_empty() && std::env::var_os("FERRITE_KEEP").is_some() {
         run.save(folder.path(), &anomalies);
@@ -176,12 +180,78 @@ impl Run {
             })
     }
 
-    /// Stops the clients, and waits until their leases have expired. Returns the ID of one more write.
-    fn finish(&mut self) -> Result<u64, Anomaly> {
+    fn start_writers(&mut self) {
+        let cluster = &self.cluster;
+        cluster.recorder.stops.store(false, Ordering::Relaxed);
+        for at in 0..cluster.machines.len() {
+            let session = Session::new(&cluster.recorder, at, self.random.number());
+            self.clients.push(cluster.runtime.spawn(session.write()));
+        }
+    }
+
+    fn stop_clients(&mut self) {
         self.cluster.recorder.stops.store(true, Ordering::Relaxed);
         for client in self.clients.drain(..) {
             (self.cluster.runtime.block_on(client)).expect("no client panics");
         }
+    }
+
+    /// All machines lose power under writes, and return at other addresses. One command at a voter that is behind must keep every
+    /// acknowledged write. This comes after the other checks, because a recovery compacts the events that they need.
+    fn change_all_addresses(&mut self) -> Result<Vec<Anomaly>, Anomaly> {
+        self.cluster.note("all addresses change");
+        self.start_writers();
+        let cluster = &mut self.cluster;
+        let behind = prepare_change(cluster)?.at;
+        let is_cut = |from, to| from == behind || to == behind;
+        cluster.switch.change_peers(is_cut, |it| it.is_cut = true);
+        let writes = cluster.recorder.records().writes;
+        cluster.wait_for("the other voters acknowledge writes", |it| {
+            (it.recorder.records().writes >= writes + 20).then_some(())
+        })?;
+        let all = Vec::from_iter(0..cluster.machines.len());
+        cluster.cut_power(&all);
+        self.stop_clients();
+
+        let cluster = &mut self.cluster;
+        all.iter().for_each(|at| cluster.change_address(*at));
+        let logged = cluster.machines[behind].times_logged(UNLISTED);
+        cluster.repair()?;
+        cluster.wait_for(UNLISTED, |it| {
+            (it.machines[behind].times_logged(UNLISTED) > logged).then_some(())
+        })?;
+        let (path, mounts) = cluster.machines[behind].data_dir();
+        let directory = DataDir::at(path, Some(mounts));
+        recovery::recover(cluster, &directory)?;
+        let found = self.read_written_keys()?;
+        let anomalies = checker::check_last_writes(&self.cluster.recorder.records().calls, &found);
+        self.start_writers();
+        self.cluster.recover()?;
+        self.stop_clients();
+        Ok(anomalies)
+    }
+
+    /// Reads each key that a call has named in a write, at any machine that serves.
+    fn read_written_keys(&mut self) -> Result<Vec<Option<Event>>, Anomaly> {
+        let keys: BTreeSet<String> = (self.cluster.recorder.records().calls.iter())
+            .flat_map(|it| &it.transaction.writes)
+            .map(|(Write::Append(key) | Write::Restart(key))| key.clone())
+            .collect();
+        let read = Transaction {
+            reads: keys.into_iter().collect(),
+            ..Transaction::default()
+        };
+        self.cluster.wait_for("the new cluster serves", |cluster| {
+            (0..cluster.machines.len()).find_map(|at| {
+                let mut session = Session::new(&cluster.recorder, at, 0);
+                Some(cluster.runtime.block_on(session.call(read.clone()))?.found)
+            })
+        })
+    }
+
+    /// Stops the clients, and waits until their leases have expired. Returns the ID of one more write.
+    fn finish(&mut self) -> Result<u64, Anomaly> {
+        self.stop_clients();
         let at = self.cluster.voters[0].at;
         self.cluster.wait_for("all leases expire", |cluster| {
             let request = requests::range(

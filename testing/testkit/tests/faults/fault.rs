@@ -13,7 +13,8 @@ use crate::cluster::{Cluster, Voter};
 use crate::drive::Condition;
 use crate::history::Anomaly;
 use crate::kind::{ELECTION_MS, Kind, bystander_url};
-use crate::net::{BYSTANDERS, Link};
+use crate::net::{self, BYSTANDERS, Link};
+use crate::recovery::{self, DataDir, UNLISTED};
 
 /// Whether the fault has happened. If not, the driver tries it again later.
 type Happened = Result<bool, Anomaly>;
@@ -63,6 +64,8 @@ pub const FAULTS: &[Fault] = faults![
     growth: has_a_spare,
     lost_disk: has_a_spare,
     dead_voter: has_a_spare,
+    new_address: has_a_spare,
+    updated_address: has_a_spare,
     restore_drill: has_a_spare,
     clones: has_a_spare,
     rehearsed_recovery: has_a_spare,
@@ -326,7 +329,7 @@ fn transfer_before_late_messages(cluster: &mut Cluster) -> Happened {
 
 /// Waits for a whole cluster of the usual size, because a second change of the membership could cost the quorum for good.
 /// Returns a voter.
-fn prepare_change(cluster: &mut Cluster) -> Result<Voter, Anomaly> {
+pub fn prepare_change(cluster: &mut Cluster) -> Result<Voter, Anomaly> {
     // A spare waits while it sees two clusters.
     cluster.bystanders.clear();
     cluster.recover()?;
@@ -408,6 +411,38 @@ fn dead_voter(cluster: &mut Cluster) -> Happened {
     order_until_gone(cluster, voter, |_, _| {})
 }
 
+/// A voter returns with its data at an unlisted address, where it is a newcomer.
+fn new_address(cluster: &mut Cluster) -> Happened {
+    let voter = prepare_change(cluster)?;
+    cluster.change_address(voter.at);
+    Ok(true)
+}
+
+/// A voter gets another address by `member update`, before or after its process ends.
+fn updated_address(cluster: &mut Cluster) -> Happened {
+    let voter = prepare_change(cluster)?;
+    let other = cluster.voter(Some(voter.at)).at;
+    let request = pb::MemberUpdateRequest {
+        id: voter.id,
+        peer_urls: vec![cluster.unused_peer_url(voter.at)],
+    };
+    if cluster.random.below(2) == 0 {
+        cluster.machines[voter.at].kill();
+    }
+    cluster.wait_for("the address is updated", |cluster| {
+        let _ = cluster.ask(other, async |it| {
+            it.cluster().member_update(request.clone()).await
+        });
+        // On a busy machine, the spare may have taken its place.
+        let (members, _) = cluster.members(other)?;
+        let own = members.iter().find(|it| it.id == voter.id);
+        own.is_none_or(|it| it.peer_urls == request.peer_urls)
+            .then_some(())
+    })?;
+    cluster.change_address(voter.at);
+    Ok(true)
+}
+
 const SERVES: &str = "ready to serve client requests";
 const STAGING: &str = "--initial-cluster-token=staging";
 
@@ -415,33 +450,50 @@ fn await_bystanders(cluster: &mut Cluster, text: &str) -> Happened {
     cluster.wait_for(text, |it| it.bystanders.have_logged(text).then_some(true))
 }
 
-fn start_copies(cluster: &mut Cluster) {
+/// Starts a copy of each voter, and waits until all have read their data.
+fn start_copies(cluster: &mut Cluster, flags: &[&str]) -> Happened {
     for (number, voter) in cluster.voters.iter().enumerate() {
         cluster.machines[voter.at].copy_data(&cluster.bystanders.data_dir(number));
-        cluster.bystanders.start(&cluster.kind, &[]);
+        cluster.bystanders.start(&cluster.kind, flags);
     }
+    await_bystanders(cluster, UNLISTED)
 }
 
-/// Copies of all voters form a cluster behind a firewall, which the next repair opens. They run until the next change of the membership.
+/// Copies of all voters get a token of their own, and are recovered within reach of the cluster. They run until the next change of the membership.
 fn restore_drill(cluster: &mut Cluster) -> Happened {
     prepare_change(cluster)?;
-    cut(cluster, |from, to| from.max(to) == BYSTANDERS)?;
-    start_copies(cluster);
+    start_copies(cluster, &[STAGING])?;
+    let number = cluster.random.below(cluster.voters.len() as u64) as usize;
+    let directory = DataDir::at(cluster.bystanders.data_dir(number), None);
+    recovery::recover(cluster, &directory)?;
     await_bystanders(cluster, SERVES)?;
     kills(cluster)
 }
 
-/// Copies of all voters run beside their originals during a rolling restart.
+/// Whether a voter lists a bystander as a member.
+fn has_admitted_bystander(cluster: &Cluster) -> bool {
+    let host = format!("//{}:", net::address(BYSTANDERS));
+    let lists = (cluster.voters.iter()).filter_map(|it| cluster.members(it.at));
+    (lists.flat_map(|(members, _)| members)).any(|it| it.peer_urls.concat().contains(&host))
+}
+
+/// Copies of all voters run as spares during a rolling restart.
 fn clones(cluster: &mut Cluster) -> Happened {
     prepare_change(cluster)?;
-    start_copies(cluster);
-    await_bystanders(cluster, "another process runs there")?;
+    start_copies(cluster, &[])?;
     for voter in cluster.voters.clone() {
         cluster.machines[voter.at].kill();
         sleep(Duration::from_millis(3 * ELECTION_MS));
-        cluster.recover()?;
+        cluster.repair()?;
+        // A spare rightly takes the place of a voter that keeps failing. The end of two such clones would cost the quorum.
+        let is_whole = cluster.wait_for("the voter returns, or a spare enters", |it| {
+            (it.serving_voters().map(|_| true))
+                .or_else(|| has_admitted_bystander(it).then_some(false))
+        })?;
+        if !is_whole {
+            break;
+        }
     }
-    // A clone would rightly take the place of a voter that later faults keep away for long.
     cluster.bystanders.clear();
     Ok(true)
 }

@@ -95,6 +95,7 @@ impl Kind {
         match self.join_size {
             Some(size) => arguments.extend([
                 format!("--join={}", list(&peer_url).join(",")),
+                format!("--join={}", list(&|at| self.second_peer_url(at)).join(",")),
                 format!("--join={}", bystander_url(0, 2380)),
                 "--initial-cluster-token=production".to_owned(),
                 format!("--cluster-size={size}"),
@@ -115,9 +116,14 @@ impl Kind {
         self.url(at, 2379)
     }
 
-    /// The peer URL of a machine.
+    /// The peer URL at which a machine begins.
     pub fn peer_url(&self, at: usize) -> String {
         self.url(at, 2380)
+    }
+
+    /// The peer URL of a machine whose address has changed. Its client URL stays.
+    pub fn second_peer_url(&self, at: usize) -> String {
+        self.url(at, 2390)
     }
 
     fn url(&self, at: usize, port: u16) -> String {

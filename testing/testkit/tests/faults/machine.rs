@@ -258,6 +258,28 @@ impl Machine {
         self.signal(launch::SIGCONT);
     }
 
+    /// The peer URL in its flags.
+    pub fn peer_url(&self) -> &str {
+        let mut arguments = self.arguments.iter();
+        let url = arguments.find_map(|it| it.strip_prefix("--listen-peer-urls="));
+        url.expect("a peer URL")
+    }
+
+    /// Kills the process. The next one has this peer URL.
+    pub fn set_peer_url(&mut self, url: &str) {
+        self.kill();
+        let [old, new] = [self.peer_url(), url].map(|it| format!("-peer-urls={it}"));
+        for argument in &mut self.arguments {
+            *argument = argument.replace(&old, &new);
+        }
+    }
+
+    /// The data directory, and the mounts in which it is visible. The machine must have power.
+    pub fn data_dir(&self) -> (PathBuf, &Namespace) {
+        let boot = self.boot.as_ref().expect("the machine has power");
+        (self.folder.join("disk/data"), &boot.mounts)
+    }
+
     /// Replaces the drive by an empty one.
     pub fn replace_drive(&mut self, random: &mut Random) {
         self.lose_power(random);
@@ -286,7 +308,14 @@ impl Machine {
 
     /// Whether a process has found that its data differs from that of another member. A repair may have hidden that since.
     pub fn has_differed(&self) -> bool {
-        launch::read_log(&self.folder.join("log")).contains(ferrite_testkit::DATA_DIFFERS)
+        self.times_logged(ferrite_testkit::DATA_DIFFERS) > 0
+    }
+
+    /// How often its processes have logged this text.
+    pub fn times_logged(&self, text: &str) -> usize {
+        launch::read_log(&self.folder.join("log"))
+            .matches(text)
+            .count()
     }
 
     /// The last lines of the log.

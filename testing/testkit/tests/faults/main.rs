@@ -17,6 +17,7 @@ mod kind;
 mod machine;
 mod namespace;
 mod net;
+mod recovery;
 mod soak;
 
 use std::time::{Duration, Instant};

@@ -9,7 +9,7 @@ use ferrite_testkit::{Process, launch};
 pub struct Namespace {
     holder: Process,
     /// The option of `nsenter` that enters it.
-    option: String,
+    pub option: String,
 }
 
 impl Namespace {
