@@ -6,9 +6,11 @@
 //! # Why this is safe
 //!
 //! 1. **A recovery has one survivor.** It follows from the logs of all participants, which do not change after their promises.
-//! 2. **The survivor has every acknowledged write if a majority of its log's voters has promised.** The first entry that was
-//!    committed beyond that log was committed by a membership which differs from its own by at most one voter. So one of those that
-//!    have promised would have a newer log. A witness counts if it is not ahead. A copy of a disk cannot be told from the latest one.
+//! 2. **The survivor has every acknowledged write if a majority of its log's voters has promised**, both of those that it has applied
+//!    and of those after its last entry. A voter that does not know of a commit counts by an earlier membership. The first entry that
+//!    was committed beyond that log was committed by a membership which differs from one of the two by at most one voter. So one of
+//!    those that have promised would have a newer log. A witness counts if it is not ahead. A copy of a disk cannot be told from the
+//!    latest one.
 //! 3. **The old cluster commits nothing more** in that case, because its remaining voters are no quorum.
 //! 4. **Nothing happens without the operator.** A process promises, and the survivor acts, only while the command runs, and while
 //!    no process of the cluster has a leader.
@@ -30,7 +32,7 @@ use crate::flags::is_same_token;
 /// One recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Recovery {
-    /// A digest of its processes. So two commands that see the same ones begin the same recovery.
+    /// A digest of its cluster and its processes. So two commands that see the same ones begin the same recovery.
     pub id: u64,
     /// The peer URLs of each participant.
     pub participants: BTreeSet<Vec<String>>,
@@ -53,13 +55,28 @@ pub struct Log {
     pub end: (Term, LogIndex),
     /// The voters after its last entry.
     pub voters: BTreeSet<MemberId>,
+    /// The voters of the membership that it has applied, if they differ.
+    #[serde(
+        default,
+        rename = "appliedVoters",
+        skip_serializing_if = "BTreeSet::is_empty"
+    )]
+    pub applied_voters: BTreeSet<MemberId>,
 }
 
 impl Log {
     /// A log that names no voter holds no write.
-    pub fn new(end: (Term, LogIndex), cluster: &Cluster) -> Option<Log> {
-        let voters = BTreeSet::from_iter(cluster.voters().map(|it| it.id));
-        (!voters.is_empty()).then_some(Log { end, voters })
+    pub fn new(end: (Term, LogIndex), applied: &Cluster, newest: &Cluster) -> Option<Log> {
+        let [mut applied_voters, voters] =
+            [applied, newest].map(|cluster| BTreeSet::from_iter(cluster.voters().map(|it| it.id)));
+        if applied_voters == voters {
+            applied_voters.clear();
+        }
+        (!voters.is_empty()).then_some(Log {
+            end,
+            voters,
+            applied_voters,
+        })
     }
 }
 
@@ -163,13 +180,13 @@ impl Proposal {
             .max_by_key(|(it, log)| (log.end, log.voters.contains(&it.id), Reverse(&it.peer_urls)))
             .ok_or(Refusal::NoLog)?;
         let has_promised = |id: &&MemberId| logs().any(|(it, _)| it.id == **id);
-        let (promised, voters) = (
-            log.voters.iter().filter(has_promised).count(),
-            log.voters.len(),
-        );
+        let minority = |voters: &BTreeSet<MemberId>| {
+            let (promised, voters) = (voters.iter().filter(has_promised).count(), voters.len());
+            (voters > 0 && promised <= voters / 2).then_some(Loss::Minority(promised, voters))
+        };
         let loss = match logs().find(|(_, its)| its.end > log.end) {
             Some((witness, _)) => Some(Loss::WitnessAhead(witness.name.clone())),
-            None => (promised <= voters / 2).then_some(Loss::Minority(promised, voters)),
+            None => minority(&log.voters).or_else(|| minority(&log.applied_voters)),
         };
         Ok(Proposal {
             recovery,
@@ -303,8 +320,10 @@ impl<'a> Gathering<'a> {
                 let named = |it: &(&Joiner, _)| format!("{} {}", url_of(it.0), it.0.run);
                 let mut names = Vec::from_iter(self.processes.iter().map(named));
                 names.sort_unstable();
+                // The same processes may later recover the cluster that this recovery makes.
+                let salt = format!("recovery {:x}", self.own.1.identity.cluster_id);
                 Recovery {
-                    id: member_id(&names, "recovery", None).0,
+                    id: member_id(&names, &salt, None).0,
                     participants: (self.processes.iter().map(|it| it.0.peer_urls.clone()))
                         .collect(),
                 }
