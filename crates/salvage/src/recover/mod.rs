@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ferrite_datadir::disk::Disk;
-use ferrite_datadir::orders_file::write_recovered;
+use ferrite_datadir::orders_file::{self, write_recovered};
 use ferrite_mvcc::schema::Bucket;
 use ferrite_proto::etcdserverpb::{AlarmMember, AlarmType};
 use prost::Message;
@@ -90,10 +90,12 @@ fn recover(
         return Ok(kept);
     }
     let survivor = Survivor::read(dirs, recovery.timeout)?;
-    // The result of an earlier run stays as it is until it has had a leader.
+    // The result of an earlier run stays as it is until it has had a leader, or is promised to a further recovery.
+    let record = orders_file::peek(&dirs.data.join("member"));
+    let is_promised = record.is_some_and(|it| it.promised.is_some());
     let has_made =
         |kept: &Path, id| Outcome::load(kept).is_ok_and(|it| it.cluster_id == format!("{id:x}"));
-    if let Some(id) = survivor.bootstrap_cluster_id
+    if let Some(id) = survivor.bootstrap_cluster_id.filter(|_| !is_promised)
         && let Some(kept) = target.kept_dirs()?.into_iter().find(|it| has_made(it, id))
     {
         target.conclude(&kept)?;
