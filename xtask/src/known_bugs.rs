@@ -127,8 +127,8 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         row: "KB-18",
         what: "what a leader decided in one term counts in the next",
         file: "crates/node/src/stage/raft/mod.rs",
-        from: "self.raw.is_leader() && self.raw.basic_status().hard_state.term == term;",
-        to: "self.raw.is_leader() && term.0 > 0;",
+        from: "self.core.is_leader() && self.core.term() == term;",
+        to: "self.core.is_leader() && term.0 > 0;",
         package: "ferrite-node",
         test: (
             "node",
@@ -199,8 +199,8 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         row: "KB-16",
         what: "a leader answers reads without asking whether it leads",
         file: "crates/node/src/stage/raft/leadership.rs",
-        from: "alone && self.raw.is_leader() && self.raw.entry_term(committed)",
-        to: "self.raw.is_leader() && (alone || true) && self.raw.entry_term(committed)",
+        from: "alone && self.core.is_leader() && self.core.entry_term(committed)",
+        to: "self.core.is_leader() && (alone || true) && self.core.entry_term(committed)",
         package: WITH_PROCESSES,
         test: (
             "processes",

@@ -20,10 +20,7 @@ use crate::log::{Log, Position};
 use crate::record::{Record, Write};
 use crate::report::{PATIENCE_TIMEOUTS, Reporter};
 use crate::timing::Timing;
-use crate::wire::{self, EARLY_CAMPAIGN, FROM_WITNESS};
-
-/// The context of a vote request that the leader has ordered.
-const TRANSFER_CAMPAIGN: &[u8] = b"CampaignTransfer";
+use crate::wire::{self, Campaign, Extra, Heartbeat, Receiver};
 
 /// Election timeouts for which a leader is ignored. Its lease ends after one, and the candidate asks again within three.
 const IGNORING_TIMEOUTS: usize = 3;
@@ -284,30 +281,21 @@ impl Witness {
             data: request.encode_to_vec().into(),
             ..Entry::default()
         }];
-        // Only a leader of Ferrite gets the mark, because etcd may forward a proposal under its own ID.
-        let commit = match self.term.leader_decides {
-            true => FROM_WITNESS,
-            false => LogIndex::ZERO,
+        let proposal = Message {
+            entries,
+            ..Extra::None.message(MessageType::MsgProp, id, self.term.leader, Term::ZERO)
         };
         // The others conclude from a publication that the witness has stored an entry of a leader.
-        self.respond(Message {
-            term: Term::ZERO,
-            commit,
-            entries,
-            ..self.message(MessageType::MsgProp, self.term.leader)
+        // Only a leader of Ferrite gets the mark, because etcd may forward a proposal under its own ID.
+        self.respond(match self.term.leader_decides {
+            true => wire::from_witness(proposal),
+            false => proposal,
         });
         self.publish_ticks = self.election_ticks;
     }
 
-    fn message(&self, kind: MessageType, to: MemberId) -> Message {
-        Message {
-            msg_type: kind as i32,
-            from: self.record.id,
-            to,
-            term: self.record.term,
-            commit: FROM_WITNESS,
-            ..Message::default()
-        }
+    fn message(&self, kind: MessageType, to: MemberId, extra: Extra) -> Message {
+        wire::from_witness(extra.message(kind, self.record.id, to, self.record.term))
     }
 
     /// Queues a message that waits for the disk. It replaces an earlier one of its kind, so that a stalled disk fills no memory.
@@ -335,7 +323,8 @@ impl Witness {
     /// [`Fault`]. No further message may be sent.
     pub fn step(&mut self, mut message: Message) -> Result<(), Fault> {
         use MessageType::*;
-        self.note_for_report(&message);
+        let extra = Extra::read(&message);
+        self.note_for_report(&message, extra);
         match message.msg_type() {
             MsgVote | MsgPreVote => self.vote(&message),
             MsgPreVoteResp if message.reject && self.lease_ticks == 0 => self
@@ -343,7 +332,7 @@ impl Witness {
                 .extend(self.announcement.remind(&self.record, &message)),
             // The sender learns the newer term.
             MsgApp | MsgHeartbeat | MsgSnap if message.term < self.record.term => {
-                self.respond(self.message(MsgAppResp, message.from))
+                self.respond(self.message(MsgAppResp, message.from, Extra::None))
             }
             MsgApp | MsgHeartbeat | MsgSnap
                 if message.term == self.record.term && self.term.ignoring_ticks > 0 => {}
@@ -351,17 +340,17 @@ impl Witness {
                 self.enter_term(message.term);
                 (self.term.leader, self.lease_ticks) = (message.from, self.election_ticks);
                 (self.has_leader_stopped, self.stale_candidate) = (false, None);
-                self.term.leader_marks |= message.entries.iter().any(wire::is_emptied);
+                self.term.leader_marks |= extra == Extra::Emptied;
                 wire::drop_values(&mut message);
-                match kind {
-                    MsgApp => match self.first_contradiction(&message) {
+                match (kind, extra) {
+                    (_, Extra::Heartbeat(stated)) => self.heartbeat(message, stated)?,
+                    (MsgApp, _) => match self.first_contradiction(&message) {
                         None => self.append(message),
                         // As at a member with data: the sender may be deposed, and its snapshot newer than its term.
                         Some(index) if message.commit < index => {}
                         Some(_) => return Err(Fault::OtherHistory),
                     },
-                    MsgSnap => self.restore(message),
-                    _ => self.heartbeat(message)?,
+                    _ => self.restore(message),
                 }
             }
             MsgTimeoutNow if message.term == self.record.term => {
@@ -372,18 +361,21 @@ impl Witness {
         Ok(())
     }
 
-    fn note_for_report(&mut self, message: &Message) {
-        self.reporter.note(message);
-        let is_voter = self.record.cluster.voters().any(|it| it.id == message.from);
-        if self.lease_ticks > 0
-            && is_voter
-            && let Some(context) = self.reporter.note_voter(message)
-        {
-            self.at_once.push(Message {
-                term: self.record.term + 1,
-                context: context.into(),
-                ..self.message(MessageType::MsgPreVote, message.from)
-            });
+    fn note_for_report(&mut self, message: &Message, extra: Extra) {
+        let from = message.from;
+        let counts =
+            || self.lease_ticks > 0 && self.record.cluster.voters().any(|it| it.id == from);
+        match extra {
+            Extra::Heartbeat(it) => self.reporter.note_heartbeat(message.term, it.reads_reports),
+            Extra::Answer(sent_at) if counts() => self.reporter.note_answer(from, sent_at),
+            Extra::VoteRequest { .. } if counts() => {
+                let challenge = Extra::Challenge(Some(self.reporter.now()));
+                self.at_once.push(Message {
+                    term: self.record.term + 1,
+                    ..self.message(MessageType::MsgPreVote, from, challenge)
+                });
+            }
+            _ => {}
         }
     }
 
@@ -398,11 +390,8 @@ impl Witness {
         let from = others
             .find(|id| self.connected.contains(id))
             .unwrap_or(leader);
-        self.at_once.push(Message {
-            from,
-            commit: LogIndex::ZERO,
-            ..self.message(MessageType::MsgTransferLeader, leader)
-        });
+        let kind = MessageType::MsgTransferLeader;
+        (self.at_once).push(Extra::None.message(kind, from, leader, self.record.term));
     }
 
     fn vote(&mut self, request: &Message) {
@@ -412,8 +401,11 @@ impl Witness {
             term: request.log_term,
             index: request.index,
         } >= last;
-        let ends_lease = request.context == TRANSFER_CAMPAIGN
-            || (self.has_leader_stopped && request.context == EARLY_CAMPAIGN);
+        let ends_lease = match Campaign::of(request) {
+            Campaign::Timeout => false,
+            Campaign::Early => self.has_leader_stopped,
+            Campaign::Transfer => true,
+        };
         if request.term > self.record.term && self.lease_ticks > 0 && !ends_lease {
             // A leader with a held change commits nothing, and may be unable to reach the candidate for a transfer.
             // The leader's lease must run out before the vote, because etcd renews the leases of clients without a quorum.
@@ -430,16 +422,16 @@ impl Witness {
             || (request.term == record.term
                 && (record.vote == request.from
                     || (record.vote, self.term.leader) == (MemberId::NONE, MemberId::NONE)));
-        let mut response = self.message(
-            if is_real {
-                MessageType::MsgVoteResp
-            } else {
-                MessageType::MsgPreVoteResp
-            },
-            request.from,
-        );
-        (response.log_term, response.index, response.reject) =
-            (last.term, last.index, !(is_free && is_current));
+        let kind = match is_real {
+            true => MessageType::MsgVoteResp,
+            false => MessageType::MsgPreVoteResp,
+        };
+        let extra = Extra::VoteResponse {
+            change: None,
+            witness_log: Some((last.term, last.index)),
+        };
+        let mut response = self.message(kind, request.from, extra);
+        response.reject = !(is_free && is_current);
         if !is_current {
             self.stale_candidate = Some(request.from);
         } else if is_free {
@@ -451,14 +443,14 @@ impl Witness {
         self.respond(response);
     }
 
-    fn heartbeat(&mut self, heartbeat: Message) -> Result<(), Fault> {
+    fn heartbeat(&mut self, heartbeat: Message, stated: Heartbeat) -> Result<(), Fault> {
         // The leader caps this index at what the witness has acknowledged.
         let (acknowledged, last) = (heartbeat.commit, self.record.log.last().index);
         if acknowledged > last {
             return Err(Fault::Lost(acknowledged, last));
         }
         self.term.matched = self.term.matched.max(acknowledged);
-        if let Some(help) = wire::decision_in(&heartbeat) {
+        if let Receiver::Witness(help) = stated.receiver {
             let has_one_copy = help != Help::None;
             self.term.is_held_change_stated = help == Help::ChangeHeld;
             self.term.leader_decides = true;
@@ -467,12 +459,12 @@ impl Witness {
                 self.set_one_copy(has_one_copy);
             }
         }
-        let mut response = Message {
-            context: heartbeat.context,
-            ..self.message(MessageType::MsgHeartbeatResp, heartbeat.from)
-        };
-        if (self.reporter).complete(&mut response, self.record.cluster.voters().count()) {
-            self.at_once.push(response);
+        if let Some(report) = self.reporter.report(self.record.cluster.voters().count()) {
+            let status = Extra::Status(report.into());
+            self.at_once.push(Message {
+                context: heartbeat.context,
+                ..self.message(MessageType::MsgHeartbeatResp, heartbeat.from, status)
+            });
         }
         self.release(acknowledged, false);
         Ok(())
@@ -507,7 +499,7 @@ impl Witness {
                 term.matched,
                 term.held.term(term.matched).unwrap_or(Term::ZERO),
             );
-            let response = self.message(MessageType::MsgAppResp, append.from);
+            let response = self.message(MessageType::MsgAppResp, append.from, Extra::None);
             return self.respond(Message {
                 reject: true,
                 index: append.index,
@@ -636,7 +628,7 @@ impl Witness {
         if written > before || must_answer {
             self.respond(Message {
                 index: written.min(self.term.sent),
-                ..self.message(MessageType::MsgAppResp, self.term.leader)
+                ..self.message(MessageType::MsgAppResp, self.term.leader, Extra::None)
             });
         }
     }

@@ -29,4 +29,4 @@ pub use gate::{Gate, Help, Indexes};
 pub use record::{Record, Write};
 pub use report::{PATIENCE_TIMEOUTS, Report, Reporter};
 pub use timing::stall_ticks;
-pub use write_timer::WriteTimer;
+pub use write_timer::{DiskHealth, WriteTimer};

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ferrite_proto::raftpb::{Message, MessageType};
-use ferrite_proto::{LogIndex, MemberId, Term};
+use ferrite_proto::{MemberId, Term};
 
 use crate::write_timer::WriteTimer;
 
@@ -15,34 +14,12 @@ pub const PATIENCE_TIMEOUTS: usize = 7;
 const SMALL_CLUSTER: usize = 3;
 
 /// The content of one heartbeat response.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Report {
     /// [`WriteTimer::recent_ticks`]. It is 0 from etcd, which is silent while it writes.
     pub write_ticks: usize,
     /// The number of voters that hear no leader, and that this follower could elect one with. etcd does not tell.
     pub candidates: Option<usize>,
-}
-
-impl Report {
-    /// Marks the heartbeat of a leader that reads reports.
-    pub fn request(heartbeat: &mut Message) {
-        heartbeat.reject = true;
-    }
-
-    /// Reads a heartbeat response.
-    pub fn read(response: &Message) -> Report {
-        let number = |field: LogIndex| field.0.min(u32::MAX.into()) as usize;
-        Report {
-            write_ticks: number(response.index),
-            candidates: number(response.reject_hint).checked_sub(1),
-        }
-    }
-
-    /// Adds this report to a heartbeat response.
-    pub fn write(self, response: &mut Message) {
-        response.index = LogIndex(self.write_ticks as u64);
-        response.reject_hint = LogIndex(self.candidates.map_or(0, |it| it as u64 + 1));
-    }
 }
 
 /// Collects the reports of one member.
@@ -73,39 +50,27 @@ impl Reporter {
         }
     }
 
-    /// Whether a message is a challenge: a request for a pre-vote with an empty log, which no candidate has.
-    pub fn is_challenge(message: &Message) -> bool {
-        message.msg_type() == MessageType::MsgPreVote && message.log_term == Term::ZERO
-    }
-
-    /// Whether a message answers a challenge. Only Ferrite repeats the context, and only after a sync of its log.
-    pub fn is_answer(message: &Message) -> bool {
-        message.msg_type() == MessageType::MsgPreVoteResp && !message.context.is_empty()
-    }
-
-    /// Sees each message of a voter, while this member follows a leader. Returns the context of a challenge, if the sender must get one.
+    /// The time for a challenge, which each voter gets that asks for a vote while this member follows a leader.
     ///
-    /// A voter that asks for votes may hear no member at all, or have a slow disk. An answer within an election timeout shows that it
+    /// Such a voter may hear no member at all, or have a slow disk. An answer within an election timeout shows that it
     /// hears this member, that it has no leader, and that its disk is quick. Other programs only refuse the pre-vote.
-    pub fn note_voter(&mut self, message: &Message) -> Option<Vec<u8>> {
-        if Reporter::is_answer(message) {
-            let sent_at = u64::from_le_bytes(message.context[..].try_into().ok()?);
-            if self.now.checked_sub(sent_at)? < self.election_ticks as u64 {
-                (self.candidates).insert(message.from, 2 * self.election_ticks + 1);
-            }
-        }
-        let asks = matches!(
-            message.msg_type(),
-            MessageType::MsgPreVote | MessageType::MsgVote
-        );
-        (asks && !Reporter::is_challenge(message)).then(|| self.now.to_le_bytes().to_vec())
+    pub fn now(&self) -> u64 {
+        self.now
     }
 
-    /// Sees each message of another member.
-    pub fn note(&mut self, message: &Message) {
-        if message.msg_type() == MessageType::MsgHeartbeat && message.term > self.term {
+    /// Notes the answer of a voter to a challenge, while this member follows a leader.
+    pub fn note_answer(&mut self, from: MemberId, sent_at: Option<u64>) {
+        let took = sent_at.and_then(|it| self.now.checked_sub(it));
+        if took.is_some_and(|it| it < self.election_ticks as u64) {
+            self.candidates.insert(from, 2 * self.election_ticks + 1);
+        }
+    }
+
+    /// Notes a heartbeat, and whether its sender reads reports.
+    pub fn note_heartbeat(&mut self, term: Term, does_leader_read: bool) {
+        if term > self.term {
             self.candidates.clear();
-            (self.term, self.does_leader_read) = (message.term, message.reject);
+            (self.term, self.does_leader_read) = (term, does_leader_read);
         }
     }
 
@@ -117,20 +82,20 @@ impl Reporter {
         self.candidates.retain(|_, ticks| *ticks > 0);
     }
 
-    /// Adds the report to a heartbeat response, and returns whether the response may be sent. A leader that reads no reports takes each
+    /// Returns the report for a heartbeat response; `None` if no response may be sent. A leader that reads no reports takes each
     /// response for a member that can commit. So a slow member gives way in its place, and is silent while it writes, as etcd always is.
-    pub fn complete(&self, response: &mut Message, voters: usize) -> bool {
+    pub fn report(&self, voters: usize) -> Option<Report> {
         let report = Report {
             write_ticks: self.writes.recent_ticks(),
             candidates: Some(self.candidates.len()),
         };
-        report.write(response);
         let timeouts = match voters > SMALL_CLUSTER && !self.candidates.is_empty() {
             true => 1,
             false => PATIENCE_TIMEOUTS,
         };
         let is_too_slow = report.write_ticks >= timeouts * self.election_ticks;
-        self.does_leader_read || !is_too_slow || self.writes.current_ticks() == 0
+        (self.does_leader_read || !is_too_slow || self.writes.current_ticks() == 0)
+            .then_some(report)
     }
 }
 
@@ -138,52 +103,29 @@ impl Reporter {
 mod tests {
     use super::*;
 
-    fn message(kind: MessageType, from: u64, term: u64) -> Message {
-        Message {
-            msg_type: kind as i32,
-            from: MemberId(from),
-            term: Term(term),
-            log_term: Term(1),
-            ..Message::default()
-        }
-    }
-
     fn candidates(reporter: &Reporter) -> Option<usize> {
-        let mut response = Message::default();
-        reporter.complete(&mut response, 3);
-        Report::read(&response).candidates
+        reporter.report(3)?.candidates
     }
 
     /// Challenges a voter, whose answer takes this many ticks. Returns the number of candidates after it.
     fn challenge(reporter: &mut Reporter, from: u64, ticks: usize) -> Option<usize> {
-        let context = reporter.note_voter(&message(MessageType::MsgPreVote, from, 3));
+        let sent_at = reporter.now();
         (0..ticks).for_each(|_| reporter.tick());
-        let answer = Message {
-            context: context.expect("a challenge").into(),
-            ..message(MessageType::MsgPreVoteResp, from, 2)
-        };
-        assert_eq!(reporter.note_voter(&answer), None);
+        reporter.note_answer(MemberId(from), Some(sent_at));
         candidates(reporter)
     }
 
     #[test]
     fn a_candidate_counts_from_a_quick_answer_until_it_stops_answering_or_an_election_ends() {
         let mut reporter = Reporter::new(10);
-        reporter.note_voter(&message(MessageType::MsgPreVoteResp, 3, 2));
+        reporter.note_answer(MemberId(3), None);
         assert_eq!(challenge(&mut reporter, 3, 10), Some(0));
         assert_eq!(challenge(&mut reporter, 3, 9), Some(1));
         (0..20).for_each(|_| reporter.tick());
         assert_eq!(challenge(&mut reporter, 4, 0), Some(2));
         reporter.tick();
         assert_eq!(candidates(&reporter), Some(1));
-        reporter.note(&message(MessageType::MsgHeartbeat, 1, 3));
+        reporter.note_heartbeat(Term(3), true);
         assert_eq!(candidates(&reporter), Some(0));
-    }
-
-    #[test]
-    fn a_challenge_causes_no_other_one() {
-        let mut challenge = message(MessageType::MsgPreVote, 3, 3);
-        challenge.log_term = Term::ZERO;
-        assert_eq!(Reporter::new(10).note_voter(&challenge), None);
     }
 }

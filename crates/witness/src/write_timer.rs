@@ -1,6 +1,31 @@
-//! Measures the writes of a voter's log in ticks.
+//! Measures the writes of a voter's log in ticks, and names the state of a disk.
 //!
 //! A paused process has no ticks, so its pause is not blamed on the disk.
+
+/// The state of a disk: that of a log, of a database or of a witness. Each has its own limits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DiskHealth {
+    /// Nothing has waited for it long enough to matter.
+    Working,
+    /// The other members should not count on it.
+    Slow,
+    /// Its member reports it, and should not lead.
+    Stalled,
+    /// Nothing is gained by waiting for it.
+    Hung,
+}
+
+impl DiskHealth {
+    /// The state after a wait of this many ticks, given the ticks at which each state begins.
+    pub fn after(ticks: usize, [slow, stalled, hung]: [usize; 3]) -> DiskHealth {
+        match ticks {
+            _ if ticks >= hung => DiskHealth::Hung,
+            _ if ticks >= stalled => DiskHealth::Stalled,
+            _ if ticks >= slow => DiskHealth::Slow,
+            _ => DiskHealth::Working,
+        }
+    }
+}
 
 /// Follows the writes of one log. They end in order, and one sync may end several.
 #[derive(Debug, Clone, Default)]

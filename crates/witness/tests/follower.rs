@@ -5,7 +5,8 @@ use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
-use ferrite_witness::{Help, Record, Witness, wire};
+use ferrite_witness::wire::{Extra, Heartbeat, Receiver};
+use ferrite_witness::{Help, Record, Witness};
 use prost::Message as _;
 
 const LEADER: MemberId = MemberId(1);
@@ -14,16 +15,20 @@ const TERM: Term = Term(2);
 /// The three entries of the bootstrap precede it.
 const REMOVAL: LogIndex = LogIndex(4);
 
+fn stating(help: Help) -> Extra {
+    Extra::Heartbeat(Heartbeat {
+        reads_reports: false,
+        is_spare: false,
+        receiver: Receiver::Witness(help),
+    })
+}
+
 fn from_leader(kind: MessageType) -> Message {
-    let mut message = Message {
-        msg_type: kind as i32,
-        from: LEADER,
-        to: WITNESS,
-        term: TERM,
-        ..Message::default()
+    let extra = match kind {
+        MessageType::MsgHeartbeat => stating(Help::OneCopy),
+        _ => Extra::None,
     };
-    wire::address_to_witness(&mut message, Help::OneCopy);
-    message
+    extra.message(kind, LEADER, WITNESS, TERM)
 }
 
 /// An append of one entry, whose sender has committed all entries up to its removal.
@@ -104,7 +109,7 @@ fn a_witness_that_holds_a_removal_elects_another_member_after_an_election_timeou
     let (log_term, index) = record.last();
     let mut witness = Witness::new(record, "w", 10);
     let mut heartbeat = from_leader(MessageType::MsgHeartbeat);
-    wire::address_to_witness(&mut heartbeat, Help::ChangeHeld);
+    stating(Help::ChangeHeld).write(&mut heartbeat);
     let request = Message {
         msg_type: MessageType::MsgPreVote as i32,
         from: MemberId(2),

@@ -14,7 +14,7 @@ use ferrite_peer::{Handler, ReceiveError, SnapshotCheck, SnapshotSource, ask_sna
 use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::Message;
 use ferrite_raft::{is_local_msg, is_local_target};
-use ferrite_witness::wire::WITHOUT_DATABASE;
+use ferrite_witness::wire::Extra;
 
 use super::history_filter::HistoryFilter;
 use super::sender_check::{Gatekeeper, SenderCheck};
@@ -137,7 +137,7 @@ impl Handler for PeerHandler {
     }
 
     fn open_snapshot(&self, msg: &Message) -> Result<SnapshotSource, String> {
-        if msg.context == WITHOUT_DATABASE {
+        if Extra::read(msg) == Extra::WithoutDatabase {
             let engine = self.links.engine.lock().clone();
             let (message, _) = prepare(&engine, self.links.published.cluster().id, msg)?;
             return Ok(SnapshotSource {

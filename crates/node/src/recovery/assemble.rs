@@ -199,7 +199,7 @@ fn raft_config(
         pre_vote: config.pre_vote,
         read_only: ReadOnlyOption::Safe,
         disable_proposal_forwarding: false,
-        // Needed to propose again what was lost with a leader: see `stage::unconfirmed`.
+        // Needed to propose again what was lost with a leader: see `stage/raft/in_flight.rs`.
         forward_in_term: true,
         skip_repeated_acks: true,
         runs_ahead_of_storage: true,

@@ -11,7 +11,7 @@ use ferrite_peer::{Transport, go_duration};
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::{StateRole, Storage as _};
-use ferrite_witness::Reporter;
+use ferrite_witness::wire::Extra;
 
 use super::heartbeats::HeartbeatMonitor;
 use super::links::Links;
@@ -197,8 +197,11 @@ impl RaftThread {
     fn note_election(&mut self, before: Leadership, effects: &Effects<ReadWaiter>) {
         let id = self.stage.core().id();
         let after_sync = effects.persist.iter().flat_map(|job| &job.responses);
-        let sent = (effects.send.iter().chain(after_sync)).filter(|it| !Reporter::is_challenge(it));
-        let first = |kind: MessageType| sent.clone().find(|m| m.msg_type == kind as i32);
+        let sent = effects.send.iter().chain(after_sync);
+        let first = |kind: MessageType| {
+            let mut of_kind = sent.clone().filter(|it| it.msg_type == kind as i32);
+            of_kind.find(|it| !matches!(Extra::read(it), Extra::Challenge(_)))
+        };
         let starting = |term: Term| {
             tracing::info!(target: "raft", "{id:x} is starting a new election at term {term}");
         };

@@ -10,7 +10,8 @@ use ferrite_proto::raftpb::{
 };
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::{Config, MemStorage, RawNode};
-use ferrite_witness::{Report, Reporter};
+use ferrite_witness::Report;
+use ferrite_witness::wire::Extra;
 use prost::Message as _;
 
 type Stage = RaftStage<()>;
@@ -134,7 +135,7 @@ fn a_voter_takes_no_turn_against_its_candidate_in_an_early_election() {
         let request = |term| {
             let mut request =
                 fixtures::message(MessageType::MsgVote, MemberId(2), MemberId(1), term);
-            request.context = Bytes::from_static(ferrite_witness::wire::EARLY_CAMPAIGN);
+            request.context = Bytes::from_static(b"CampaignEarly");
             Input::Peer(request)
         };
         // A vote in the term of the ended leader does not count.
@@ -717,6 +718,13 @@ fn follower(write_ticks: u64, candidates: usize) -> Option<Report> {
     })
 }
 
+fn report_in(response: &ferrite_proto::raftpb::Message) -> Report {
+    match Extra::read(response) {
+        Extra::Status(status) => status.report,
+        other => panic!("no heartbeat response: {other:?}"),
+    }
+}
+
 /// A leader of this many voters, whose followers have its whole log.
 struct Led {
     stage: Stage,
@@ -761,7 +769,7 @@ impl Led {
             for (from, report) in (2..).map(MemberId).zip(stated(now)) {
                 let kind = MessageType::MsgHeartbeatResp;
                 let mut response = fixtures::message(kind, from, MemberId(1), Term(1));
-                report.inspect(|it| it.write(&mut response));
+                report.inspect(|it| Extra::Status((*it).into()).write(&mut response));
                 self.stage.step(report.map(|_| Input::Peer(response)));
             }
             match self.unfinished.is_empty() {
@@ -798,10 +806,10 @@ fn a_leader_whose_snapshot_waits_hands_over_to_a_sound_follower_if_it_commits_no
 fn a_leader_whose_disk_hangs_hands_over_when_that_gains_an_election_timeout() {
     let quick = follower(0, 0);
     for (followers, expected) in [
-        (vec![quick, quick], Reaction::TransfersTo(3, 10)),
+        (vec![quick, quick], Reaction::TransfersTo(2, 10)),
         (
             vec![follower(5, 0), follower(23, 0)],
-            Reaction::TransfersTo(3, 33),
+            Reaction::TransfersTo(2, 33),
         ),
         (vec![follower(0, 1), AWAY], Reaction::TransfersTo(2, 10)),
         (vec![ETCD, AWAY], Reaction::TransfersTo(2, 70)),
@@ -822,7 +830,7 @@ fn a_leader_stays_while_all_disks_hang_and_for_a_moment_after_the_others_have_re
         led.hang();
         let all = |ticks| vec![follower(ticks, 0); voters as usize - 1];
         assert_eq!(led.run(200, all), Reaction::Stays);
-        assert_eq!(led.run(200, |_| all(0)), Reaction::TransfersTo(voters, 9));
+        assert_eq!(led.run(200, |_| all(0)), Reaction::TransfersTo(2, 9));
     }
 }
 
@@ -853,11 +861,13 @@ fn a_follower_reports_a_candidate_only_when_that_has_answered_it() {
     let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
     let reported = |stage: &mut Stage| {
         let heartbeat = message(MessageType::MsgHeartbeat, MemberId(2), Term(1));
-        Report::read(&settle(stage, heartbeat).send[0]).candidates
+        report_in(&settle(stage, heartbeat).send[0]).candidates
     };
     assert_eq!(reported(&mut stage), Some(0));
     let sent = stage.step([asks_for_vote()]).send;
-    assert!(matches!(&sent[..], [it] if Reporter::is_challenge(it) && it.to == MemberId(3)));
+    assert!(
+        matches!(&sent[..], [it] if matches!(Extra::read(it), Extra::Challenge(Some(_))) && it.to == MemberId(3))
+    );
     assert_eq!(reported(&mut stage), Some(0));
     stage.step([answer(Term(5), sent[0].context.clone())]);
     assert_eq!(reported(&mut stage), Some(1));
@@ -948,7 +958,7 @@ fn a_follower_whose_write_hangs_falls_silent_only_towards_a_leader_that_reads_no
             })
             .flat_map(|inputs| stage.step(inputs).send)
             .filter(|message| message.msg_type() != MessageType::MsgReadIndex)
-            .map(|response| Report::read(&response).write_ticks)
+            .map(|response| report_in(&response).write_ticks)
             .collect();
         assert_eq!(stated, Vec::from_iter(0..answers));
     }

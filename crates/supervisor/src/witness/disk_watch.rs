@@ -3,26 +3,17 @@
 use std::time::{Duration, Instant};
 
 use ferrite_node::config::Config;
+use ferrite_witness::DiskHealth;
 
 /// The reason with which a witness refuses the other members while its disk hangs. Members of Ferrite recognise it.
 pub const STALLED_DISK: &str = "the disk of the witness does not answer";
 
-/// How long the write in progress has lasted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum DiskState {
-    Answers,
-    /// Longer than an election timeout.
-    Stalled,
-    /// Longer than the request timeout, so that no client gains from waiting for it.
-    Hung,
-}
-
 #[derive(Debug)]
 pub(super) struct DiskWatch {
     began: Option<Instant>,
-    stall_ticks: usize,
-    hang_ticks: usize,
-    pub(super) state: DiskState,
+    /// The disk is stalled after an election timeout, and hung after the request timeout. It never counts as only slow.
+    limits: [usize; 3],
+    pub(super) state: DiskHealth,
 }
 
 impl DiskWatch {
@@ -30,9 +21,8 @@ impl DiskWatch {
         let hang_ticks = config.request_timeout().div_duration_f64(config.tick);
         DiskWatch {
             began: None,
-            stall_ticks: config.election_ticks,
-            hang_ticks: hang_ticks as usize,
-            state: DiskState::Answers,
+            limits: [usize::MAX, config.election_ticks, hang_ticks as usize],
+            state: DiskHealth::Working,
         }
     }
 
@@ -53,21 +43,19 @@ impl DiskWatch {
     }
 
     /// Takes the ticks for which the write in progress has lasted. Returns the state before and the state after.
-    pub(super) fn tick(&mut self, write_ticks: usize) -> (DiskState, DiskState) {
-        let state = match write_ticks {
-            _ if write_ticks >= self.hang_ticks => DiskState::Hung,
-            _ if write_ticks >= self.stall_ticks => DiskState::Stalled,
-            _ => DiskState::Answers,
-        };
+    pub(super) fn tick(&mut self, write_ticks: usize) -> (DiskHealth, DiskHealth) {
+        let state = DiskHealth::after(write_ticks, self.limits);
         let before = std::mem::replace(&mut self.state, state);
         match state {
             _ if state == before => {}
-            DiskState::Answers => tracing::info!("the disk of the witness answers again"),
-            DiskState::Stalled => tracing::warn!(
+            DiskHealth::Working | DiskHealth::Slow => {
+                tracing::info!("the disk of the witness answers again")
+            }
+            DiskHealth::Stalled => tracing::warn!(
                 age = ?self.busy_time(),
                 "{STALLED_DISK}; it can neither vote nor stand in for a member"
             ),
-            DiskState::Hung => tracing::warn!(
+            DiskHealth::Hung => tracing::warn!(
                 age = ?self.busy_time(),
                 "the witness closes its connections until its disk answers"
             ),

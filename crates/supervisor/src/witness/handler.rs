@@ -9,11 +9,12 @@ use ferrite_node::handle::sender_check::{Gatekeeper as _, SenderCheck};
 use ferrite_peer::{Handler, ReceiveError, SnapshotSource};
 use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::Message;
+use ferrite_witness::DiskHealth;
 use ferrite_witness::wire::{drop_values, is_emptied};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
-use super::disk_watch::{DiskState, DiskWatch, STALLED_DISK};
+use super::disk_watch::{DiskWatch, STALLED_DISK};
 use crate::Supervisor;
 
 /// What the loop of a witness gets. The transport repeats each event, so a full queue may drop any.
@@ -87,7 +88,7 @@ impl Handler for Shared {
     }
 
     fn refusal(&self) -> Option<&'static str> {
-        (self.disk_watch.lock().state == DiskState::Hung).then_some(STALLED_DISK)
+        (self.disk_watch.lock().state == DiskHealth::Hung).then_some(STALLED_DISK)
     }
 
     fn note_answer(&self, id: MemberId, introduction: Option<&str>) {

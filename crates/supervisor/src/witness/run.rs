@@ -25,13 +25,13 @@ use ferrite_os::full_disk::is_full;
 use ferrite_peer::Transport;
 use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::Message;
-use ferrite_witness::Write;
+use ferrite_witness::{DiskHealth, Write};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::disk_watch::{DiskState, DiskWatch};
+use super::disk_watch::DiskWatch;
 use super::handler::{Input, Shared};
 use super::stage::WitnessStage;
 use crate::{Supervisor, history};
@@ -161,7 +161,7 @@ impl WitnessNode {
 
     /// Whether that write has lasted longer than an election timeout.
     pub fn is_disk_stalled(&self) -> bool {
-        self.shared.disk_watch.lock().state >= DiskState::Stalled
+        self.shared.disk_watch.lock().state >= DiskHealth::Stalled
     }
 
     /// The version that it reports. It has no data to convert, so it holds up no downgrade.
@@ -328,12 +328,12 @@ impl WitnessNode {
         let write_ticks = self.stage.lock().core.write_ticks();
         let states = self.shared.disk_watch.lock().tick(write_ticks);
         match states {
-            (_, DiskState::Hung) => {
+            (_, DiskHealth::Hung) => {
                 for id in self.transport.peer_ids() {
                     self.transport.remove_peer(id);
                 }
             }
-            (DiskState::Hung, _) => {
+            (DiskHealth::Hung, _) => {
                 let cluster = self.shared.cluster.lock().clone();
                 replace_peers(&self.transport, &cluster);
             }

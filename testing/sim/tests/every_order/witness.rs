@@ -103,7 +103,16 @@ impl World {
             term: self.machines[at].term,
             ..message
         };
-        help.inspect(|it| wire::address_to_witness(&mut message, *it));
+        let extra = help.map_or(wire::Extra::None, |help| match kind {
+            MessageType::MsgHeartbeat => wire::Extra::Heartbeat(wire::Heartbeat {
+                reads_reports: true,
+                is_spare: false,
+                receiver: wire::Receiver::Witness(help),
+            }),
+            MessageType::MsgSnap => wire::Extra::WithoutDatabase,
+            _ => wire::Extra::Emptied,
+        });
+        extra.write(&mut message);
         self.witness
             .step(message)
             .map_err(|fault| fault.to_string())?;

@@ -7,12 +7,11 @@
 //! For one election timeout, such a member marks its vote requests and ignores those without the mark. So the winner always
 //! knows of an early vote, and a member of etcd never gets one.
 
-use bytes::Bytes;
-use ferrite_proto::raftpb::{Message, MessageType};
-use ferrite_witness::wire::EARLY_CAMPAIGN as MARK;
+use ferrite_proto::raftpb::MessageType;
+use ferrite_witness::wire::Campaign;
 
 /// The period in which a former leader may still run although this member takes part in elections.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct EarlyVotes {
     election_ticks: usize,
     ticks_left: usize,
@@ -42,32 +41,25 @@ impl EarlyVotes {
         self.ticks_left > 0
     }
 
-    /// Whether raft may handle a received message.
-    pub fn admits(&mut self, message: &Message) -> bool {
-        self.follow(message);
-        !self.lacks_mark(message)
+    /// Whether raft may handle a received request for a vote or a pre-vote.
+    pub fn admits(&mut self, kind: MessageType, campaign: Campaign) -> bool {
+        self.follow(kind, campaign);
+        !self.is_active() || campaign != Campaign::Timeout
     }
 
-    /// Marks a message that is about to be sent, if it is a vote request within the period.
-    pub fn mark(&mut self, message: &mut Message) {
-        if self.lacks_mark(message) {
-            message.context = Bytes::from_static(MARK);
-        }
-        self.follow(message);
-    }
-
-    /// The request of a leadership transfer has a context of its own.
-    fn lacks_mark(&self, message: &Message) -> bool {
-        let is_request = matches!(
-            message.msg_type(),
-            MessageType::MsgVote | MessageType::MsgPreVote
-        );
-        self.is_active() && is_request && message.context.is_empty()
+    /// Returns the campaign that such a request of this member states. That of a transfer needs no mark.
+    pub fn mark(&mut self, kind: MessageType, campaign: Campaign) -> Campaign {
+        let marked = match campaign {
+            Campaign::Timeout if self.is_active() => Campaign::Early,
+            other => other,
+        };
+        self.follow(kind, marked);
+        marked
     }
 
     /// Restarts the period at an early election, because another voter may have given up the leader just before it.
-    fn follow(&mut self, message: &Message) {
-        if message.msg_type() == MessageType::MsgVote && message.context == MARK {
+    fn follow(&mut self, kind: MessageType, campaign: Campaign) {
+        if (kind, campaign) == (MessageType::MsgVote, Campaign::Early) {
             self.begin();
         }
     }
@@ -79,19 +71,15 @@ mod tests {
 
     #[test]
     fn a_candidate_without_the_mark_waits_for_an_election_timeout() {
-        let request = Message {
-            msg_type: MessageType::MsgPreVote as i32,
-            ..Message::default()
-        };
+        let kind = MessageType::MsgPreVote;
         let (mut candidate, mut voter) = (EarlyVotes::new(10), EarlyVotes::new(10));
-        let mut marked = request.clone();
         candidate.begin();
-        candidate.mark(&mut marked);
+        let marked = candidate.mark(kind, Campaign::Timeout);
         voter.begin();
         for _ in 0..10 {
-            assert!(voter.admits(&marked) && !voter.admits(&request));
+            assert!(voter.admits(kind, marked) && !voter.admits(kind, Campaign::Timeout));
             voter.tick();
         }
-        assert!(voter.admits(&request));
+        assert!(voter.admits(kind, Campaign::Timeout));
     }
 }

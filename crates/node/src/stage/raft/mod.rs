@@ -3,402 +3,134 @@
 //!
 //! Proposals and messages arrive as inputs. [`Effects::persist`] goes to the log stage and [`Effects::apply`] to the
 //! apply stage. Both report completion as inputs.
+//!
+//! Each part owns its state, and borrows what it reads. Only this module, `messages` and `leadership` connect the parts.
 
 mod catch_up;
+mod change_requests;
 mod changes;
-mod database;
-mod disks;
+mod consensus;
+mod disk;
 mod early_votes;
+mod election;
+mod followers;
+mod in_flight;
+mod interface;
 mod leadership;
+mod log;
 mod lost_commit;
-mod new_quorum;
+mod messages;
 mod priority;
 mod proposals;
 mod reads;
 mod succession;
+mod successor;
 mod trial;
-mod unconfirmed;
-mod unsent;
-mod unstored;
 mod witness;
 
-use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use ferrite_apply::AppliedPosition;
-use ferrite_injected_bugs::{injected_bug, invariant, rare_branch};
+use ferrite_injected_bugs::{injected_bug, invariant};
 use ferrite_lifecycle::gate::Gate;
 use ferrite_membership::Cluster;
-use ferrite_proto::raftpb::{
-    ConfChange, ConfState, Entry, HardState, Message, MessageType, Snapshot,
-};
+use ferrite_proto::raftpb::{ConfChange, HardState, Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
-use ferrite_raft::{
-    Error as RaftError, LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, MemStorage, RawNode,
-    SnapshotStatus,
-};
-use ferrite_witness::wire;
+use ferrite_raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, MemStorage, RawNode, SnapshotStatus};
+use ferrite_witness::{DiskHealth, wire};
 
 use super::invariants;
-use crate::state::revocations::{LeaseBasis, Revocations, granted_by, revoked_by};
+use crate::state::revocations::LeaseBasis;
 use crate::state::status::Leadership;
-use catch_up::CatchUp;
 pub use catch_up::CatchUpLimits;
-use changes::LoggedChanges;
-use database::Databases;
-use disks::Disks;
-use early_votes::EarlyVotes;
+use change_requests::{ChangeRequests, Origin, Request};
+use consensus::Core;
+use disk::{Disk, Inquiry};
+use election::Election;
+use followers::{Followers, LeaderView};
+pub use in_flight::Proposal;
+pub use interface::{ApplyJob, Effects, Input, Params, PersistJob, Persisted};
+use log::Log;
 use lost_commit::LostCommit;
 pub use lost_commit::Transfer;
-use priority::Priorities;
-use proposals::{Held, ProposedChange};
-use reads::ReadRound;
-use succession::Succession;
-pub use unconfirmed::Proposal;
-use unconfirmed::Unconfirmed;
-use unsent::Unsent;
-use unstored::Unstored;
+use priority::Priority;
+use proposals::Proposals;
+use reads::Reads;
 use witness::Witnesses;
-
-/// A job that the log stage has completed. Jobs complete in order.
-#[derive(Debug, Clone, Default)]
-pub struct Persisted {
-    /// The hard state that was written, if any.
-    pub hard_state: Option<HardState>,
-    /// The entries that were written.
-    pub entries: Vec<Entry>,
-    /// The snapshot that was saved before them, if any.
-    pub snapshot: Option<Snapshot>,
-    /// Messages to raft itself that this write allows.
-    pub responses: Vec<Message>,
-}
-
-/// A job for the log stage. Jobs are written in order.
-#[derive(Debug, Clone, Default)]
-pub struct PersistJob {
-    /// The new hard state, if it changed.
-    pub hard_state: Option<HardState>,
-    /// Entries to append. The first may overwrite earlier entries from its index on.
-    pub entries: Vec<Entry>,
-    /// A raft snapshot whose database has already been received.
-    pub snapshot: Option<Snapshot>,
-    /// Messages to peers and to raft itself that may be sent only after an fsync has covered this job.
-    pub responses: Vec<Message>,
-    /// Whether the job requires an fsync: it has entries, a new term or vote, or the commit of a membership change.
-    pub must_sync: bool,
-}
-
-/// Committed entries for the apply stage. The log stage has them in its queue, and may not have written them.
-#[derive(Debug, Clone, Default)]
-pub struct ApplyJob {
-    /// The entries, in log order.
-    pub entries: Vec<Entry>,
-    /// Messages to raft once the entries are applied.
-    pub responses: Vec<Message>,
-}
-
-/// Inputs of the stage. `R` is the type of a waiting linearizable read.
-#[derive(Debug, Clone)]
-pub enum Input<R> {
-    /// A message from another member.
-    Peer(Message),
-    /// Propose this request.
-    Propose(Proposal),
-    /// Propose a request if this member leads in exactly this term; otherwise drop it.
-    ProposeInTerm {
-        /// The term in which the request was created.
-        term: Term,
-        /// The request.
-        proposal: Proposal,
-        /// The request is also dropped if the log revokes one of these leases after this basis, and grants its ID again.
-        leases: LeaseBasis,
-    },
-    /// Propose a membership change. Its ID identifies the waiting caller.
-    ProposeConfChange(ConfChange),
-    /// The same, but drop it unless this member leads in the term of `seen`, and the log has no later change.
-    ProposeConfChangeAt {
-        /// The position of the membership for which the change was decided.
-        seen: ferrite_apply::AppliedPosition,
-        /// The change.
-        change: ConfChange,
-    },
-    /// A linearizable read.
-    Read(R),
-    /// The log stage has completed a job.
-    Persisted(Persisted),
-    /// The apply stage has completed a job.
-    Applied(Vec<Message>),
-    /// The proposal with this ID is applied, but its client gets the response later.
-    AppliedUnanswered(u64),
-    /// The membership change at this index was applied. If it was refused, its node ID is 0.
-    ConfChange(LogIndex, ConfChange),
-    /// The membership after the change or the database with this index.
-    Membership(LogIndex, Arc<Cluster>),
-    /// The database file is durable up to this index. The log before it may be released, and a raft snapshot may use
-    /// it.
-    DatabaseDurable {
-        /// Applied index inside the file.
-        index: LogIndex,
-        /// Membership inside the file.
-        conf_state: ConfState,
-    },
-    /// Transfer leadership to this member.
-    TransferLeader(MemberId),
-    /// The transfers that an earlier run has asked for are forgotten after this many ticks.
-    TransferDebt(usize),
-    /// Transfer leadership, if this member has it, because its database is damaged.
-    HandOver,
-    /// This member stops. From here on it does not ask for the leadership, and its witness does not begin to stand in.
-    Stopping,
-    /// A snapshot has waited long for a commit or a read of the database.
-    SnapshotWaits,
-    /// A leader has begun to send a snapshot to this member.
-    SnapshotArrives(Transfer),
-    /// A transfer was refused, because its database has this position, which is after its snapshot.
-    NewerDatabase(Transfer, AppliedPosition),
-    /// The apply stage has skipped entries. They may hold any proposal, so none is safe to propose again.
-    Skipped,
-    /// If this member leads in this term, it steps down and campaigns for the next one.
-    EndTerm(Term),
-    /// A message to this member was lost.
-    Unreachable(MemberId),
-    /// The transport returns forwarded proposals of which no byte has left this process.
-    Unsent(Message),
-    /// The process of this member seems to have ended: all its connections are closed, and new ones fail.
-    Stopped(MemberId),
-    /// The transfer of a snapshot to a member has ended.
-    SnapshotSent {
-        /// The member.
-        id: MemberId,
-        /// Whether the member received it.
-        ok: bool,
-    },
-    /// What the member's gate says from here on.
-    Gate(Box<Gate>),
-    /// Precedes a tick while the database is written or read, with the index that the apply stage has reached.
-    DatabaseBusy(LogIndex),
-    /// One tick has passed.
-    Tick,
-    /// Advance the election clock by this many ticks. Used at start.
-    AdvanceTicks(usize),
-}
-
-/// The effects of one step. Send first, then persist, then apply; the order of the rest does not matter.
-#[derive(Debug)]
-pub struct Effects<R> {
-    /// Messages that may be sent at once.
-    pub send: Vec<Message>,
-    /// Jobs for the log stage.
-    pub persist: Vec<PersistJob>,
-    /// Jobs for the apply stage.
-    pub apply: Vec<ApplyJob>,
-    /// Reads to answer once this index is applied.
-    pub reads_ready: Vec<(LogIndex, Vec<R>)>,
-    /// The rounds of reads for which no quorum has confirmed the leader within the request timeout.
-    pub reads_failed: Vec<Vec<R>>,
-    /// IDs of the proposals that raft dropped.
-    pub dropped: Vec<u64>,
-    /// IDs of the membership changes that this leader has refused, because they would stop the writes.
-    pub blocking_changes: Vec<u64>,
-    /// Proposals that have not left this member, and those of an earlier term whose entries are all applied.
-    /// [`RaftStage::step_for_clients`] leaves only those that were lost; propose each of them again.
-    pub lost: Vec<Proposal>,
-    /// Whether there is a new leader.
-    pub leader_changed: bool,
-    /// Descriptions of invalid messages from peers, to be logged.
-    pub rejected_messages: Vec<String>,
-    /// Whether this member has failed the trial of its links, to be logged.
-    pub has_failed_trial: bool,
-    /// Number of read-index rounds that timed out without a quorum's confirmation.
-    pub slow_reads: usize,
-    /// Contexts of read-index rounds that are sent again because no response arrived.
-    pub reads_retried: Vec<u64>,
-    /// Proof that acknowledged entries were lost: this member must stop and never start again. Reported once.
-    pub log_fault: Option<RaftError>,
-}
-
-impl<R> Default for Effects<R> {
-    fn default() -> Self {
-        Effects {
-            send: Vec::new(),
-            persist: Vec::new(),
-            apply: Vec::new(),
-            reads_ready: Vec::new(),
-            reads_failed: Vec::new(),
-            dropped: Vec::new(),
-            blocking_changes: Vec::new(),
-            lost: Vec::new(),
-            leader_changed: false,
-            rejected_messages: Vec::new(),
-            has_failed_trial: false,
-            slow_reads: 0,
-            reads_retried: Vec::new(),
-            log_fault: None,
-        }
-    }
-}
-
-impl<R> Effects<R> {
-    /// Whether there are no effects.
-    pub fn is_empty(&self) -> bool {
-        self.send.is_empty()
-            && self.persist.is_empty()
-            && self.apply.is_empty()
-            && self.reads_ready.is_empty()
-            && self.reads_failed.is_empty()
-            && self.dropped.is_empty()
-            && self.blocking_changes.is_empty()
-            && self.lost.is_empty()
-            && self.rejected_messages.is_empty()
-            && !self.has_failed_trial
-            && !self.leader_changed
-            && self.slow_reads == 0
-            && self.reads_retried.is_empty()
-            && self.log_fault.is_none()
-    }
-}
-
-/// Parameters of the stage, as ticks or counts.
-#[derive(Debug, Clone)]
-pub struct Params {
-    /// The ID of this member.
-    pub id: MemberId,
-    /// Election timeout in ticks.
-    pub election_ticks: usize,
-    /// An unanswered read-index message is sent again after this many ticks (etcd: 500 ms).
-    pub read_retry_ticks: usize,
-    /// The request timeout. A proposal is dropped after waiting this many ticks for a leader.
-    pub hold_ticks: usize,
-    /// `--strict-reconfig-check`.
-    pub strict_reconfig_check: bool,
-    /// Entries before the durable index that are kept in memory for slow followers.
-    pub catchup_entries: u64,
-    /// Bytes of durable entries kept in memory for slow followers. A follower that needs older entries gets a
-    /// snapshot. As many bytes may wait for the disk.
-    pub log_bytes_max: u64,
-    /// Limits of the log that is kept for a member that receives the database.
-    pub catch_up: CatchUpLimits,
-    /// Whether members ask for a pre-vote before an election.
-    pub pre_vote: bool,
-    /// `--leader-priority`.
-    pub priority: u64,
-    /// The first read-index context. It must be far from those of earlier runs, which the clock alone does not
-    /// ensure: a late response to an earlier run could otherwise confirm a read of this run.
-    pub first_read_context: u64,
-}
 
 /// The state of the stage; see the module documentation.
 #[derive(Debug, Clone)]
 pub struct RaftStage<R> {
-    raw: RawNode<MemStorage>,
-    params: Params,
-    last_hard_state: HardState,
-    /// A hard state in which only the commit index has changed. It needs no sync, so it goes to the log with the next job.
-    deferred: Option<HardState>,
-    changes: LoggedChanges,
-    /// The revocations that this member has appended as the leader, as far as the log in memory reaches back.
-    revocations: Revocations,
-    /// Those of them that a grant of the same ID follows.
-    reused_leases: Revocations,
-    leadership: Leadership,
-    last_leader: MemberId,
-    held: VecDeque<Held>,
-    /// The membership changes that wait for a leader, each with the applied index of the membership against which it was checked.
-    /// They have no time limit: each stays until its caller is dropped.
-    held_changes: Vec<(ConfChange, LogIndex)>,
-    /// The membership changes that were passed to raft, and whose callers wait.
-    proposed_changes: Vec<ProposedChange>,
-    waiting_change: Option<new_quorum::WaitingChange>,
-    held_forwarded: Vec<Message>,
-    /// The cost of `held_forwarded`, in bytes.
-    held_forwarded_cost: u64,
-    proposals: Vec<Proposal>,
-    unconfirmed: Unconfirmed,
-    unsent: Unsent,
-    succession: Option<Succession>,
-    early_votes: EarlyVotes,
-    priorities: Priorities,
-    disks: Disks,
-    databases: Databases,
-    unstored: Unstored,
+    core: Core,
+    log: Log,
+    disk: Disk,
+    followers: Followers,
     witnesses: Witnesses,
-    catch_up: CatchUp,
+    election: Election,
+    priority: Priority,
+    proposals: Proposals,
+    change_requests: ChangeRequests,
+    reads: Reads<R>,
     lost_commit: LostCommit,
-    unsent_reads: Vec<R>,
-    rounds: VecDeque<ReadRound<R>>,
-    read_context: u64,
-    /// The members whose messages are dropped; see [`Self::ignore_members`].
-    ignored: BTreeSet<MemberId>,
-    gate: Gate,
-    /// See [`Self::set_untouched`].
-    is_untouched: bool,
-    /// See [`Input::Stopping`].
-    is_stopping: bool,
+    /// The state after the last step.
+    leadership: Leadership,
     fault_told: bool,
 }
 
 impl<R> RaftStage<R> {
     /// Starts with a core whose storage holds the recovered log.
     pub fn new(raw: RawNode<MemStorage>, hard_state: HardState, params: Params) -> Self {
-        let mut changes = LoggedChanges::default();
-        changes.note_entries(raw.storage().log());
-        changes.note_stored(hard_state.commit);
-        let read_context = params.first_read_context;
         RaftStage {
-            raw,
-            early_votes: EarlyVotes::new(params.election_ticks),
-            disks: Disks::new(params.election_ticks),
-            params,
-            last_hard_state: hard_state,
-            databases: Databases::default(),
-            unstored: Unstored::default(),
-            priorities: Priorities::default(),
+            log: Log::new(raw.storage().log(), hard_state),
+            disk: Disk::new(params.election_ticks),
+            followers: Followers::default(),
             witnesses: Witnesses::default(),
-            deferred: None,
-            changes,
-            revocations: Revocations::default(),
-            reused_leases: Revocations::default(),
-            leadership: Leadership::default(),
-            last_leader: MemberId::NONE,
-            held: VecDeque::new(),
-            held_changes: Vec::new(),
-            proposed_changes: Vec::new(),
-            waiting_change: None,
-            held_forwarded: Vec::new(),
-            held_forwarded_cost: 0,
-            proposals: Vec::new(),
-            unconfirmed: Unconfirmed::default(),
-            unsent: Unsent::default(),
-            succession: None,
-            catch_up: CatchUp::default(),
+            election: Election::new(params.election_ticks),
+            priority: Priority::new(params.id, params.election_ticks),
+            proposals: Proposals::default(),
+            change_requests: ChangeRequests::default(),
+            reads: Reads::new(params.first_read_context),
             lost_commit: LostCommit::default(),
-            unsent_reads: Vec::new(),
-            rounds: VecDeque::new(),
-            read_context,
-            ignored: BTreeSet::new(),
-            gate: Gate::default(),
-            is_untouched: false,
-            is_stopping: false,
+            leadership: Leadership::default(),
             fault_told: false,
+            core: Core {
+                raw,
+                params,
+                is_stopping: false,
+            },
         }
     }
 
     /// Reads the applied membership and the log, before the first step.
     pub fn begin(&mut self, cluster: &Cluster) {
-        let log = self.raw.storage().log();
-        self.witnesses.note_entries(log, self.params.id);
+        (self.witnesses).note_entries(self.core.storage().log(), self.core.id());
         self.witnesses.note_membership(cluster);
     }
 
-    /// The term and the index of the last entry.
-    fn log_end(&self) -> (Term, LogIndex) {
-        let last = self.raw.last_index();
-        (self.raw.entry_term(last).unwrap_or_default(), last)
+    /// Drops the messages of members whose removal a start has found in the log. The transport refuses them only once that is applied.
+    /// The entries of `--force-new-cluster` have the term of the old leader, so its later appends would fit behind them.
+    pub fn ignore_members(&mut self, removed: BTreeSet<MemberId>) {
+        self.election.ignored = removed;
     }
 
-    fn may_lead(&self) -> bool {
-        self.gate.may_lead(self.log_end())
+    /// Takes a witness for an ordinary follower, as etcd does.
+    #[cfg(feature = "simulated-disk")]
+    pub fn ignore_witnesses(&mut self) {
+        self.witnesses.ignore(&mut self.core);
+    }
+
+    /// Tells whether the log has only the entries of a bootstrap or a restore. Proposals then wait until it has stored one of a leader:
+    /// the first publishes this member, and after a crash the others would take a published member with such a log for a second one.
+    pub fn set_untouched(&mut self, is_untouched: bool) {
+        self.proposals.is_untouched = is_untouched;
+    }
+
+    /// Takes what the gate says about elections. A leader that is restrained steps down.
+    pub fn follow_gate(&mut self, gate: &Gate) {
+        self.election.gate.clone_from(gate);
+        if !self.election.may_lead(&self.core) {
+            self.core.set_campaign_allowed(false);
+        }
     }
 
     /// The leader and the log indexes.
@@ -408,21 +140,48 @@ impl<R> RaftStage<R> {
 
     /// Read access to the core, for example to the progress of followers.
     pub fn core(&self) -> &RawNode<MemStorage> {
-        &self.raw
+        &self.core
     }
 
     /// The core, for a model checker that begins elections without counting ticks.
     #[cfg(feature = "simulated-disk")]
     pub fn core_mut(&mut self) -> &mut RawNode<MemStorage> {
-        &mut self.raw
+        &mut self.core
+    }
+
+    /// Whether one write to the log has lasted an election timeout.
+    pub fn is_disk_stalled(&self) -> bool {
+        self.disk.is_log_stalled()
+    }
+
+    /// Whether the next entry has waited too long for the database.
+    pub fn is_database_stalled(&self) -> bool {
+        self.disk.database() >= DiskHealth::Stalled
+    }
+
+    /// Whether the cluster has a witness.
+    pub fn has_witness(&self) -> bool {
+        !self.witnesses.ids.is_empty()
+    }
+
+    /// The bytes of the log in memory, stored or not.
+    pub fn log_bytes(&self) -> u64 {
+        self.core.storage().bytes() + self.disk.unstored_bytes
+    }
+
+    /// For a leader: the priority and the ID of each voter with data that answers and keeps up.
+    pub fn successors(&self) -> impl Iterator<Item = (u64, MemberId)> {
+        self.view().steady()
+    }
+
+    /// The ticks until the transfers that this member has asked for are forgotten.
+    pub fn transfer_debt(&self) -> usize {
+        self.priority.transfer_debt()
     }
 
     /// Returns a job for the commit index that the log has not got yet. Call it before the member stops.
     pub fn take_deferred(&mut self) -> Option<PersistJob> {
-        self.deferred.take().map(|hard_state| PersistJob {
-            hard_state: Some(hard_state),
-            ..PersistJob::default()
-        })
+        self.log.take_deferred()
     }
 
     /// Handles a batch of inputs and returns their effects.
@@ -430,33 +189,193 @@ impl<R> RaftStage<R> {
         let mut effects = Effects::default();
         for input in inputs {
             self.handle_input(input, &mut effects);
-            self.release_waiting_change(&mut effects);
-            self.release_forwarded(&mut effects);
+            if let Some(request) = &self.change_requests.waiting {
+                let objections = request.objections(self.view());
+                (self.change_requests).release(&mut self.core, objections, &mut effects);
+            }
+            if let Some(forwarded) = self.proposals.release_forwarded(&self.core) {
+                (forwarded.into_iter()).for_each(|it| self.receive_forwarded(it, &mut effects));
+            }
         }
         self.settle(&mut effects);
-        if let Some(fault) = self.raw.log_fault()
+        if let Some(fault) = self.core.log_fault()
             && !std::mem::replace(&mut self.fault_told, true)
         {
             effects.log_fault = Some(fault.clone());
             effects.send.clear();
         }
-        self.disks.own.writes.begin(effects.persist.len());
-        (effects.persist.iter()).for_each(|job| self.unstored.begin_write(&job.entries));
+        (effects.persist.iter()).for_each(|job| self.disk.begin_write(&job.entries));
         self.refresh_leadership();
         effects
     }
 
-    /// Passes everything that waits to the core, and takes all of its output.
-    fn settle(&mut self, effects: &mut Effects<R>) {
-        self.flush_proposals(effects);
-        self.flush_reads();
-        self.feed_witness();
-        self.limit_commit();
-        while self.raw.has_ready() {
-            self.drain_ready(effects);
-            self.limit_commit();
-            self.flush_reads();
+    /// Like [`RaftStage::step`], and decides which proposals are repeated. `is_waiting` tells whether a client waits for a request.
+    ///
+    /// A client is answered before this stage learns that its entry is applied. So a proposal of an earlier term was lost if its
+    /// client still waits.
+    pub fn step_for_clients(
+        &mut self,
+        inputs: impl IntoIterator<Item = Input<R>>,
+        is_waiting: impl Fn(u64) -> bool,
+    ) -> Effects<R> {
+        self.change_requests.retain(&is_waiting);
+        let mut has_ticked = false;
+        let note_tick = |input: &Input<R>| has_ticked |= matches!(input, Input::Tick);
+        let mut effects = self.step(inputs.into_iter().inspect(note_tick));
+        if has_ticked {
+            self.change_requests.repeat_returned(&mut effects.dropped);
+            self.proposals.review(&is_waiting, &mut effects.lost);
         }
+        if !injected_bug!("repeat-answered") {
+            effects.lost.retain(|proposal| is_waiting(proposal.id));
+        }
+        effects
+    }
+
+    fn view(&self) -> LeaderView<'_> {
+        LeaderView {
+            core: &self.core,
+            followers: &self.followers,
+            witnesses: &self.witnesses,
+            disk: &self.disk,
+        }
+    }
+
+    /// The index up to which the disk has the log.
+    fn stored_index(&self) -> LogIndex {
+        match self.core.has_unstable_snapshot() {
+            true => self.leadership.stored,
+            false => self.core.stored_index(),
+        }
+    }
+
+    fn handle_input(&mut self, input: Input<R>, effects: &mut Effects<R>) {
+        let core = &mut self.core;
+        match input {
+            Input::Peer(message) => self.receive(message, effects),
+            Input::Propose(proposal) => self.proposals.queued.push(proposal),
+            Input::ProposeInTerm {
+                term,
+                proposal,
+                leases,
+            } => self.propose_in_term(term, proposal, &leases, effects),
+            Input::ProposeConfChange(change) => self.propose_or_hold_change(change, effects),
+            Input::ProposeConfChangeAt { seen, change } => {
+                self.propose_change_at(seen, change, effects)
+            }
+            Input::Read(waiter) => self.reads.unsent.push(waiter),
+            Input::Persisted(done) => self.persisted(done, effects),
+            Input::Applied(responses) => {
+                for message in responses {
+                    core.deliver(message, effects);
+                }
+                self.change_requests.fail_lost(core, &mut effects.dropped);
+                self.proposals.find_lost(core, &mut effects.lost);
+            }
+            Input::AppliedUnanswered(id) => self.proposals.in_flight.retain(|other| other != id),
+            Input::ConfChange(index, change) => {
+                let stored = core.storage().hard_state().commit;
+                invariant!(
+                    index <= stored,
+                    "the membership change {index} is applied, and the log has the commit index {stored}"
+                );
+                if let Err(error) = core.apply_conf_change(index, &change) {
+                    let text = format!("a committed membership change: {error}");
+                    effects.rejected_messages.push(text);
+                }
+            }
+            Input::Membership(index, cluster) => {
+                let difference = changes::compare_membership(core, index, &cluster);
+                effects.rejected_messages.extend(difference);
+                self.witnesses.note_membership(&cluster);
+            }
+            Input::DatabaseDurable { index, conf_state } => {
+                self.log.release(core, index, conf_state)
+            }
+            Input::TransferLeader(to) => self.transfer_to(to),
+            Input::TransferDebt(ticks) => self.priority.set_transfer_debt(ticks),
+            Input::Gate(gate) => self.follow_gate(&gate),
+            Input::HandOver => self.hand_over(),
+            Input::Stopping => core.is_stopping = true,
+            Input::SnapshotWaits => self.hand_over_if_stuck(),
+            Input::SnapshotArrives(transfer) => {
+                effects.send.extend(self.lost_commit.reminders(transfer))
+            }
+            Input::NewerDatabase(transfer, database) => self.lost_commit.note(transfer, database),
+            Input::Skipped => self.forget_proposed(),
+            Input::EndTerm(term) => core.end_term(term),
+            Input::Unreachable(id) => {
+                self.witnesses.note_unreachable(id);
+                core.report_unreachable(id);
+            }
+            Input::Unsent(message) => {
+                for entry in message.entries {
+                    match wire::change_in(&entry) {
+                        Some(change) => self.change_requests.returned.push(change),
+                        None => _ = self.proposals.returned.insert((message.term, entry.data)),
+                    }
+                }
+            }
+            Input::Stopped(id) => {
+                self.witnesses.stopped.insert(id);
+                self.witnesses.note_unreachable(id);
+                let delay = self.priority.campaign_delay(core, &self.witnesses);
+                self.election.note_stopped(core, id, &self.witnesses, delay);
+            }
+            Input::SnapshotSent { id, ok } => {
+                let status = match ok {
+                    true => SnapshotStatus::Finish,
+                    false => SnapshotStatus::Failure,
+                };
+                core.report_snapshot(id, status);
+                self.log.catch_up.end_transfer(id);
+            }
+            Input::DatabaseBusy(applied) => self.disk.note_database_busy(applied),
+            Input::Tick => self.tick(effects),
+            Input::AdvanceTicks(ticks) => (0..ticks).for_each(|_| core.tick()),
+        }
+    }
+
+    fn persisted(&mut self, done: Persisted, effects: &mut Effects<R>) {
+        self.disk.end_write(&done.entries);
+        self.proposals.is_untouched &= done.entries.is_empty() && done.snapshot.is_none();
+        // A stall has ended, and the acknowledgement of this write may complete a transfer before the next tick.
+        self.allow_campaign(true);
+        if done.snapshot.is_some() {
+            self.forget_proposed();
+        }
+        for message in self.log.store(&mut self.core, done) {
+            if message.to == self.core.id() {
+                self.core.deliver(message, effects);
+            } else {
+                effects.send.push(message);
+            }
+        }
+    }
+
+    /// Forgets what this member has proposed, because it skips entries that may contain those proposals.
+    fn forget_proposed(&mut self) {
+        self.proposals.in_flight.clear();
+        self.change_requests.forget_proposed();
+    }
+
+    fn tick(&mut self, effects: &mut Effects<R>) {
+        self.tick_leadership(effects);
+        let stored = self.stored_index();
+        match self.disk.tick_lag(&self.core, stored) {
+            Some(Inquiry::CommitIndex) => _ = self.reads.request_index(&mut self.core),
+            Some(Inquiry::Sync) => effects.persist.push(self.log.sync_job(Vec::new())),
+            None => {}
+        }
+        self.proposals.tick(self.core.params.hold_ticks);
+        self.change_requests.tick();
+        if self.core.knows_leader() {
+            self.release_held_changes(effects);
+        }
+        self.reads.tick(&mut self.core, effects);
+        let matched = |id| self.core.matched(id).filter(|_| self.core.is_leader());
+        self.log.catch_up.tick(self.core.params.catch_up, matched);
+        effects.persist.extend(self.take_deferred());
     }
 
     /// Proposes at once, because a later input of this batch may end the term. The proposal is not remembered: in another term it
@@ -470,288 +389,133 @@ impl<R> RaftStage<R> {
     ) {
         // The revocations among the earlier inputs of this batch count too.
         self.settle(effects);
-        let its_term = self.raw.is_leader() && self.raw.basic_status().hard_state.term == term;
-        let is_unknown = leases.applied < self.log_start();
-        let is_outdated =
-            |id: &i64| is_unknown || self.reused_leases.last(*id) > Some(leases.applied);
+        let its_term = self.core.is_leader() && self.core.term() == term;
         let is_valid = (its_term || injected_bug!("expire-when-deposed"))
-            && !leases.ids.iter().any(is_outdated);
-        if !is_valid || self.raw.propose(proposal.data).is_err() {
+            && !self.log.may_have_reused(&self.core, leases);
+        if !is_valid || self.core.propose(proposal.data).is_err() {
             effects.dropped.push(proposal.id);
         }
     }
 
-    /// The index before the first entry of the log in memory.
-    fn log_start(&self) -> LogIndex {
-        ferrite_raft::Storage::first_index(self.raw.storage()).saturating_sub(1)
+    /// Passes the proposals of a follower to the core, or holds them back during a transfer of leadership. A membership change also
+    /// waits until this leader has applied a committed one: the follower may have answered that already, and raft would drop the next.
+    fn receive_forwarded(&mut self, message: Message, effects: &mut Effects<R>) {
+        if self.core.is_transferring()
+            || (self.log.changes.is_applying(&self.core)
+                && message.entries.iter().any(changes::is_change))
+        {
+            return self.proposals.hold_forwarded(&self.core, message);
+        }
+        // A membership change travels alone.
+        match message.entries.iter().find_map(wire::change_in) {
+            Some(change) => self.take_change(change, Origin::Follower(Box::new(message)), effects),
+            None => _ = self.core.deliver(message, effects),
+        }
     }
 
-    fn note_revocations(&mut self, entries: &[Entry]) {
-        if !self.raw.is_leader() {
-            (self.revocations, self.reused_leases) = Default::default();
+    fn propose_or_hold_change(&mut self, change: ConfChange, effects: &mut Effects<R>) {
+        self.proposals.flush(&mut self.core, effects);
+        let checked_at = self.core.applied();
+        match self.core.knows_leader() && self.change_requests.held.is_empty() {
+            true => self.take_change(change, Origin::Caller(checked_at), effects),
+            false => (self.change_requests).hold(change, checked_at, &mut effects.dropped),
+        }
+    }
+
+    fn propose_change_at(
+        &mut self,
+        seen: AppliedPosition,
+        change: ConfChange,
+        effects: &mut Effects<R>,
+    ) {
+        match self.core.is_leader()
+            && self.core.term() == seen.term
+            && self.core.pending_conf_index() <= seen.index
+            && !self.log.changes.has_unapplied(&self.core)
+        {
+            true => self.take_change(change, Origin::Caller(seen.index), effects),
+            false => effects.dropped.push(change.id),
+        }
+    }
+
+    /// Proposes the first held change, unless the log has a change that its check has not seen. The others are dropped for the same
+    /// reason: two changes that were checked against one membership could cost the quorum.
+    fn release_held_changes(&mut self, effects: &mut Effects<R>) {
+        let mut held = std::mem::take(&mut self.change_requests.held).into_iter();
+        let Some((first, checked_at)) = held.next() else {
             return;
-        }
-        for entry in entries {
-            if let Some(id) = revoked_by(entry) {
-                self.revocations.add(id, entry.index, self.log_start());
-            } else if let Some(id) = granted_by(entry)
-                && let Some(revoked_at) = self.revocations.last(id)
-            {
-                self.reused_leases.add(id, revoked_at, self.log_start());
-            }
-        }
-    }
-
-    fn ignores(&self, message: &Message) -> bool {
-        let own = || (self.raw.basic_status().hard_state, self.log_end());
-        self.ignored.contains(&message.from) || !self.gate.admits_message(message, own)
-    }
-
-    fn handle_input(&mut self, input: Input<R>, effects: &mut Effects<R>) {
-        match input {
-            Input::Peer(message) if self.ignores(&message) => {}
-            Input::Peer(message) if message.entries.iter().any(wire::is_emptied) => {
-                effects.rejected_messages.push(format!(
-                    "{} from {:x}: its entries have no data, because the sender takes this member for a witness",
-                    message.msg_type().as_str_name(),
-                    message.from
-                ));
-            }
-            Input::Peer(message) if wire::is_commit_notice(&message) => {
-                self.raw.learn_commit((message.log_term, message.index))
-            }
-            Input::Peer(message) => {
-                self.note_database(&message);
-                if self.note_witness(&message)
-                    && self.note_report(&message, effects)
-                    && self.note_priority(&message)
-                    && self.early_votes.admits(&message)
-                    && self.note_append(&message)
-                {
-                    match message.msg_type() {
-                        MessageType::MsgProp => self.receive_forwarded(message, effects),
-                        _ => self.step_message(message, effects),
-                    }
-                }
-            }
-            Input::Propose(proposal) => self.proposals.push(proposal),
-            Input::ProposeInTerm {
-                term,
-                proposal,
-                leases,
-            } => self.propose_in_term(term, proposal, &leases, effects),
-            Input::ProposeConfChange(change) => self.propose_or_hold_change(change, effects),
-            Input::ProposeConfChangeAt { seen, change } => {
-                self.propose_change_at(seen, &change, effects)
-            }
-            Input::Read(waiter) => self.unsent_reads.push(waiter),
-            Input::Persisted(done) => self.persisted(done, effects),
-            Input::Applied(responses) => {
-                for message in responses {
-                    self.step_message(message, effects);
-                }
-                self.find_lost(effects);
-            }
-            Input::AppliedUnanswered(id) => self.unconfirmed.retain(|other| other != id),
-            Input::ConfChange(index, change) => {
-                let stored = self.raw.storage().hard_state().commit;
-                invariant!(
-                    index <= stored,
-                    "the membership change {index} is applied, and the log has the commit index {stored}"
-                );
-                if let Err(error) = self.raw.apply_conf_change(index, &change) {
-                    effects
-                        .rejected_messages
-                        .push(format!("a committed membership change: {error}"));
-                }
-            }
-            Input::Membership(index, cluster) => {
-                effects
-                    .rejected_messages
-                    .extend(self.compare_membership(index, &cluster));
-                self.witnesses.note_membership(&cluster);
-            }
-            Input::DatabaseDurable { index, conf_state } => self.durable(index, conf_state),
-            Input::TransferLeader(to) => self.transfer_to(to),
-            Input::TransferDebt(ticks) => self.set_transfer_debt(ticks),
-            Input::Gate(gate) => self.follow_gate(&gate),
-            Input::HandOver => self.hand_over(),
-            Input::Stopping => self.is_stopping = true,
-            Input::SnapshotWaits => self.hand_over_if_stuck(),
-            Input::SnapshotArrives(transfer) => {
-                (effects.send).extend(self.lost_commit.reminders(transfer));
-            }
-            Input::NewerDatabase(transfer, database) => self.lost_commit.note(transfer, database),
-            Input::Skipped => self.forget_proposed(),
-            Input::EndTerm(term) => self.raw.end_term(term),
-            Input::Unreachable(id) => {
-                self.witnesses.note_unreachable(id);
-                self.raw.report_unreachable(id);
-            }
-            Input::Unsent(message) => self.unsent.push(message),
-            Input::Stopped(id) => self.member_stopped(id),
-            Input::SnapshotSent { id, ok } => self.end_transfer(id, ok),
-            Input::DatabaseBusy(applied) => self.databases.busy_at = Some(applied),
-            Input::Tick => self.tick(effects),
-            Input::AdvanceTicks(ticks) => {
-                for _ in 0..ticks {
-                    self.raw.tick();
-                }
-            }
-        }
-    }
-
-    fn end_transfer(&mut self, to: MemberId, succeeded: bool) {
-        let status = match succeeded {
-            true => SnapshotStatus::Finish,
-            false => SnapshotStatus::Failure,
         };
-        self.raw.report_snapshot(to, status);
-        self.catch_up.end_transfer(to);
+        // The entries among the earlier inputs of this batch count too.
+        self.settle(effects);
+        match self.log.changes.has_one_after(&self.core, checked_at) {
+            true => effects.dropped.push(first.id),
+            false => self.take_change(first, Origin::Caller(checked_at), effects),
+        }
+        effects.dropped.extend(held.map(|(change, _)| change.id));
     }
 
-    fn step_message(&mut self, message: Message, effects: &mut Effects<R>) {
-        let kind = message.msg_type();
-        let from = message.from;
-        let named = changes::change_named_in(&message);
-        if let Err(error) = self.raw.step(message)
-            && !matches!(error, RaftError::ProposalDropped)
-            && !error.is_log_fault()
-        {
-            effects
-                .rejected_messages
-                .push(format!("{} from {from:x}: {error}", kind.as_str_name()));
-        } else if let Some(entry) = named.filter(|_| !self.knows_leader()) {
-            self.raw.learn_commit(entry);
-        }
-    }
-
-    fn persisted(&mut self, done: Persisted, effects: &mut Effects<R>) {
-        self.disks.own.writes.end(!done.entries.is_empty());
-        self.unstored.end_write(&done.entries);
-        self.is_untouched &= done.entries.is_empty() && done.snapshot.is_none();
-        // A stall has ended, and the acknowledgement of this write may complete a transfer before the next tick.
-        self.raw.set_campaign_allowed(self.may_lead());
-        if let Some(hard_state) = done.hard_state {
-            self.raw.storage_mut().set_hard_state(hard_state);
-            self.changes.note_stored(hard_state.commit);
-        }
-        if done.snapshot.is_some() {
-            self.forget_proposed();
-        }
-        let storage = self.raw.storage_mut();
-        let installed = (done.snapshot).map_or(Ok(()), |snapshot| storage.apply_snapshot(snapshot));
-        let stored = installed.and_then(|()| storage.append(&done.entries));
-        assert!(
-            stored.is_ok(),
-            "the log in memory refuses what the disk has: {stored:?}"
-        );
-        for message in done.responses {
-            if message.to == self.params.id {
-                self.step_message(message, effects);
-            } else {
-                effects.send.push(message);
+    /// Passes a change to raft, at once or when its new quorum has answered.
+    fn take_change(&mut self, change: ConfChange, origin: Origin, effects: &mut Effects<R>) {
+        let request = Request::new(change, origin, self.view());
+        let objections = request.objections(self.view());
+        if objections.lacks_quorum && !objections.blocks_writes {
+            // The checks of this change have not seen an unapplied one, so raft must refuse it at once. That includes this batch.
+            self.settle(effects);
+            if !self.log.changes.has_unapplied(&self.core) {
+                return self.change_requests.wait(request, &mut effects.dropped);
             }
         }
+        (self.change_requests).pass(&mut self.core, request, objections, effects);
     }
 
-    fn durable(&mut self, index: LogIndex, conf_state: ConfState) {
-        // The apply stage can install a snapshot before the log stage has reported it. The stored log then has other entries.
-        if self.raw.has_unstable_snapshot() && !injected_bug!("old-log-survives-snapshot") {
-            rare_branch!("a commit of the database is reported before a received snapshot");
-            return;
+    /// Passes everything that waits to the core, and takes all of its output.
+    fn settle(&mut self, effects: &mut Effects<R>) {
+        self.proposals.flush(&mut self.core, effects);
+        self.reads.flush(&mut self.core);
+        self.witnesses.feed(&mut self.core);
+        self.log.changes.limit_commit(&mut self.core);
+        while self.core.has_ready() {
+            self.drain_ready(effects);
+            self.proposals.flush(&mut self.core, effects);
+            self.log.changes.limit_commit(&mut self.core);
+            self.reads.flush(&mut self.core);
         }
-        // It has other entries too while the reports of the last writes are on their way.
-        if index > self.raw.stored_index() {
-            return;
-        }
-        // The database can be ahead of this index in the middle of a batch. A campaign reads the entries after it.
-        let applied = self.raw.basic_status().applied;
-        let storage = self.raw.storage_mut();
-        // A later snapshot may have overtaken this index. That is not an error.
-        if storage
-            .create_snapshot(index, Some(conf_state), Bytes::new())
-            .is_err()
-        {
-            return;
-        }
-        let mut keep_from = index.saturating_sub(self.params.catchup_entries);
-        let mut bytes = storage.bytes();
-        for entry in storage.log() {
-            if bytes <= self.params.log_bytes_max || entry.index > index {
-                break;
-            }
-            bytes -= entry.data.len() as u64;
-            keep_from = keep_from.max(entry.index);
-        }
-        let keep_from = self.catch_up.keep_after(
-            keep_from.min(applied),
-            storage.bytes(),
-            self.params.catch_up,
-        );
-        if keep_from > LogIndex::ZERO {
-            let _already_compacted = storage.compact(keep_from);
-        }
-    }
-
-    fn tick(&mut self, effects: &mut Effects<R>) {
-        self.tick_database();
-        self.tick_priority(effects);
-        self.tick_witness();
-        self.tick_leadership();
-        self.tick_unstored(effects);
-        self.tick_proposals(effects);
-        self.tick_reads(effects);
-        let raw = &self.raw;
-        self.catch_up.tick(self.params.catch_up, |id| {
-            let (_, progress) = raw.progress().find(|(of, _)| *of == id)?;
-            raw.is_leader().then_some(progress.matched)
-        });
-        effects.persist.extend(self.take_deferred());
     }
 
     fn drain_ready(&mut self, effects: &mut Effects<R>) {
-        let ready = self.raw.ready();
+        let ready = self.core.ready();
         if let Some(soft) = &ready.soft_state
             && soft.leader != MemberId::NONE
         {
-            effects.leader_changed |= soft.leader != self.last_leader;
-            self.last_leader = soft.leader;
-            self.repeat_reads();
+            effects.leader_changed |= soft.leader != self.election.last_leader;
+            self.election.last_leader = soft.leader;
+            self.reads.repeat(&mut self.core);
         }
-        for state in ready.read_states {
-            self.read_confirmed(state.index, &state.request_ctx, effects);
+        for it in ready.read_states {
+            if let Some(context) =
+                (self.reads).confirm(&self.core, it.index, &it.request_ctx, effects)
+            {
+                self.priority.trial.note_read(context, it.index);
+            }
         }
         // A candidate that lost its term in a crash would campaign for it again, with another log, and count the old votes.
         // So its requests wait for the job with its own vote, which follows them in this list.
         let mut vote_requests = Vec::new();
         for mut message in ready.messages {
-            if !self.add_report(&mut message) {
+            if !self.complete(&mut message) {
                 continue;
-            }
-            self.state_database(&mut message);
-            self.state_last_change(&mut message);
-            self.limit_receipt(&mut message);
-            self.early_votes.mark(&mut message);
-            self.state_priority(&mut message);
-            self.address_witness(&mut message);
-            if message.msg_type() == MessageType::MsgSnap
-                && let Some(metadata) = message
-                    .snapshot
-                    .as_ref()
-                    .and_then(|snapshot| snapshot.metadata.as_ref())
-            {
-                self.catch_up.begin_transfer(message.to, metadata.index);
             }
             match message.to {
                 LOCAL_APPEND_THREAD => {
-                    effects.send.extend(self.early_answers(&message.responses));
+                    (self.witnesses).note_entries(&message.entries, self.core.id());
+                    (message.responses.iter_mut())
+                        .for_each(|it| self.complete_response(it, effects));
                     message.responses.append(&mut vote_requests);
-                    effects.persist.extend(self.persist_job(message));
+                    (effects.persist).extend(self.log.persist_job(&self.core, message));
                 }
                 LOCAL_APPLY_THREAD => {
                     let last = message.entries.last().map_or(LogIndex::ZERO, |it| it.index);
-                    invariants::applied_is_logged(last, self.raw.submitted_index());
+                    invariants::applied_is_logged(last, self.core.submitted_index());
                     effects.apply.push(ApplyJob {
                         entries: message.entries,
                         responses: message.responses,
@@ -762,52 +526,24 @@ impl<R> RaftStage<R> {
                 {
                     vote_requests.push(message);
                 }
-                _ => {
+                to => {
+                    if message.msg_type() == MessageType::MsgSnap {
+                        let index = Transfer::from(&message).snapshot.index;
+                        self.log.catch_up.begin_transfer(to, index);
+                    }
                     invariants::needs_no_sync(&message);
                     effects.send.push(message);
                 }
             }
         }
-        self.flush_proposals(effects);
-    }
-
-    fn persist_job(&mut self, message: Message) -> Option<PersistJob> {
-        debug_assert_eq!(message.msg_type(), MessageType::MsgStorageAppend);
-        let hard_state = (message.term != Term::ZERO
-            || message.vote != MemberId::NONE
-            || message.commit != LogIndex::ZERO)
-            .then_some(HardState {
-                term: message.term,
-                vote: message.vote,
-                commit: message.commit,
-            });
-        let mut must_sync = !message.entries.is_empty() || message.snapshot.is_some();
-        self.changes.note_entries(&message.entries);
-        self.note_revocations(&message.entries);
-        if let Some(state) = &hard_state {
-            must_sync |= self
-                .changes
-                .needs_sync(self.last_hard_state.commit, state.commit);
-            invariants::keeps_term_and_vote(self.last_hard_state, *state);
-            must_sync |=
-                state.term != self.last_hard_state.term || state.vote != self.last_hard_state.vote;
-            self.last_hard_state = *state;
-        }
-        self.deferred = hard_state.or(self.deferred);
-        (must_sync || !message.responses.is_empty()).then(|| PersistJob {
-            hard_state: self.deferred.take(),
-            entries: message.entries,
-            snapshot: message.snapshot,
-            responses: message.responses,
-            must_sync,
-        })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ferrite_proto::raftpb::{EntryType, SnapshotMetadata};
+    use bytes::Bytes;
+    use ferrite_proto::raftpb::{ConfState, Entry, EntryType, Snapshot, SnapshotMetadata};
     use ferrite_raft::{Config, ReadOnlyOption, StateRole};
 
     /// A member of the cluster of 1, 2 and 3 that has received no messages.
@@ -967,7 +703,7 @@ mod tests {
                 ..Message::default()
             };
             let mut effects = stage.step([Input::Peer(message)]);
-            stage.raw.forget_leader();
+            stage.core.forget_leader();
             assert!(effects.log_fault.is_none(), "{:?}", effects.log_fault);
             stage.step(persist(&mut effects));
             stage.core().basic_status().hard_state
@@ -1016,7 +752,7 @@ mod tests {
             (Input::Stopping, None),
         ] {
             let mut stage = member(MemberId(1));
-            stage.params.priority = 2;
+            stage.core.params.priority = 2;
             stage.step([input]);
             let is_request = |it: &Message| it.msg_type() == MessageType::MsgTransferLeader;
             let asked = (1..1_000).find(|_| {

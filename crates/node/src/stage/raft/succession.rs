@@ -7,18 +7,22 @@
 //! Each follower counts the ticks from the moment at which it learned of the end. If these moments are a tick apart, two followers
 //! can have the same turn. They then become candidates together, and a candidate restarts its count, so that their turns differ.
 
+use std::collections::BTreeSet;
+
 use ferrite_proto::{MemberId, Term};
 
 /// The turns of one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Succession {
-    leader: MemberId,
-    term: Term,
+    /// The leader that has ended, and its term.
+    pub leader: MemberId,
+    pub term: Term,
     turn: usize,
     members: usize,
     /// The turn of the current tick.
     current_turn: usize,
-    ticks: usize,
+    /// The ticks since the leader has ended.
+    pub ticks: usize,
 }
 
 impl Succession {
@@ -29,12 +33,7 @@ impl Succession {
         term: Term,
         voters: impl IntoIterator<Item = MemberId>,
     ) -> Option<Self> {
-        let mut members: Vec<MemberId> = voters
-            .into_iter()
-            .filter(|voter| *voter != leader)
-            .collect();
-        members.sort_unstable();
-        members.dedup();
+        let members = BTreeSet::from_iter(voters.into_iter().filter(|it| *it != leader));
         let turn = members.iter().position(|voter| *voter == id)?;
         Some(Succession {
             leader,
@@ -44,21 +43,6 @@ impl Succession {
             current_turn: 0,
             ticks: 0,
         })
-    }
-
-    /// The ticks since the leader has ended.
-    pub fn ticks(&self) -> usize {
-        self.ticks
-    }
-
-    /// The leader that has ended.
-    pub fn leader(&self) -> MemberId {
-        self.leader
-    }
-
-    /// The term of that leader.
-    pub fn term(&self) -> Term {
-        self.term
     }
 
     /// Whether it is this member's turn.

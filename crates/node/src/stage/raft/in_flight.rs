@@ -26,12 +26,12 @@ pub struct Proposal {
 
 /// The proposals of this member's clients, in the order in which they were made.
 #[derive(Debug, Clone, Default)]
-pub struct Unconfirmed {
+pub struct InFlightProposals {
     proposals: VecDeque<(Term, Proposal)>,
     bytes: usize,
 }
 
-impl Unconfirmed {
+impl InFlightProposals {
     /// Remembers a proposal that was made in `term`.
     pub fn push(&mut self, term: Term, proposal: Proposal) {
         self.bytes += proposal.data.len();
@@ -89,7 +89,7 @@ impl Unconfirmed {
 
     /// Forgets everything.
     pub fn clear(&mut self) {
-        *self = Unconfirmed::default();
+        *self = InFlightProposals::default();
     }
 }
 
@@ -109,31 +109,31 @@ mod tests {
     }
 
     #[test]
-    fn only_proposals_of_earlier_terms_are_taken_as_unconfirmed() {
-        let mut unconfirmed = Unconfirmed::default();
+    fn only_proposals_of_earlier_terms_are_taken() {
+        let mut in_flight = InFlightProposals::default();
         for (term, id) in [(3, 1), (3, 2), (4, 3), (5, 4)] {
-            unconfirmed.push(Term(term), proposal(id, 1));
+            in_flight.push(Term(term), proposal(id, 1));
         }
-        assert!(unconfirmed.take_before(Term(3)).is_empty());
-        unconfirmed.retain(|id| id != 2);
-        assert_eq!(ids(&unconfirmed.take_before(Term(5))), [1, 3]);
-        assert_eq!(unconfirmed.first_term(), Some(Term(5)));
+        assert!(in_flight.take_before(Term(3)).is_empty());
+        in_flight.retain(|id| id != 2);
+        assert_eq!(ids(&in_flight.take_before(Term(5))), [1, 3]);
+        assert_eq!(in_flight.first_term(), Some(Term(5)));
     }
 
     #[test]
-    fn the_oldest_unconfirmed_proposals_are_dropped_at_either_limit() {
-        let mut unconfirmed = Unconfirmed::default();
+    fn the_oldest_proposals_are_dropped_at_either_limit() {
+        let mut in_flight = InFlightProposals::default();
         for id in 0..40 {
-            unconfirmed.push(Term(1), proposal(id, 1 << 20));
+            in_flight.push(Term(1), proposal(id, 1 << 20));
         }
         assert_eq!(
-            ids(&unconfirmed.take_before(Term(2))),
+            ids(&in_flight.take_before(Term(2))),
             (8..40).collect::<Vec<_>>()
         );
         for id in 0..6_000 {
-            unconfirmed.push(Term(1), proposal(id, 1));
+            in_flight.push(Term(1), proposal(id, 1));
         }
-        assert_eq!(unconfirmed.take_before(Term(2)).len(), PROPOSALS_MAX);
-        assert_eq!(unconfirmed.bytes, 0);
+        assert_eq!(in_flight.take_before(Term(2)).len(), PROPOSALS_MAX);
+        assert_eq!(in_flight.bytes, 0);
     }
 }
