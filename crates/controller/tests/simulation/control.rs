@@ -26,6 +26,7 @@ fn holding(data: &Data) -> Holding {
         log: Some(Log {
             end: (Term(1), data.cluster.log_end),
             voters: data.cluster.voters.values().copied().collect(),
+            applied_voters: Default::default(),
         }),
         promise: None,
         consent: None,

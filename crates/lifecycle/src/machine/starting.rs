@@ -95,7 +95,8 @@ impl Machine {
     pub fn starting(&self) -> Option<Starting> {
         let mut statement = self.start.statement.clone()?;
         if let Some(joiner) = &mut statement.joiner {
-            let log = (self.start.place.as_ref()).and_then(|it| Log::new(it.log_end, &it.newest));
+            let log = (self.start.place.as_ref())
+                .and_then(|it| Log::new(it.log_end, &it.applied, &it.newest));
             joiner.holding = self.start.held.map(|it| self.holding(it, log));
         }
         Some(statement)
@@ -360,6 +361,8 @@ impl Machine {
         };
         self.run.care = (self.record.care.or(beginning.is_founder.then_some(first)))
             .filter(|it| !is_sole && !it.is_over(place.log_end));
+        // A restart must not forget the leader that the start has heard of.
+        self.record.care = (self.record.care).or(self.run.care.filter(|it| *it != Care::First));
         if self.joins() {
             self.record.standing.addresses = vec![self.settings.peer_urls.clone()];
             if is_sole {

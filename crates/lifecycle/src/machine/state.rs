@@ -280,7 +280,7 @@ impl Machine {
     pub fn statement(&self, seen: &Observation) -> Running {
         let mut joiner = self.joiner(Some(seen.identity));
         if let Some(joiner) = &mut joiner {
-            let log = Log::new(seen.log_end, &seen.cluster);
+            let log = Log::new(seen.log_end, &seen.cluster, &seen.cluster);
             joiner.holding = Some(self.holding(seen.identity, log));
         }
         Running {

@@ -1,0 +1,70 @@
+//! What a founder with static flags may do in raft.
+
+use std::time::Duration;
+
+use ferrite_lifecycle::answer::{Answer, Answers, Program};
+use ferrite_lifecycle::flags::Flags;
+use ferrite_lifecycle::founder::{Care, Floor, RollCall};
+use ferrite_lifecycle::machine::{Action, Event};
+use ferrite_lifecycle::record::Record;
+use ferrite_lifecycle::start::Directory;
+use ferrite_proto::{LogIndex, Term};
+
+use crate::processes::{answer, attempt, log, process, run, urls, voters};
+
+#[test]
+fn a_founder_stores_at_once_that_its_start_has_heard_of_a_leader() {
+    let cluster = voters(&[1, 2, 3]);
+    let (own, flags) = (
+        log(1, &cluster, (1, 3)),
+        Flags {
+            listed: cluster.clone(),
+            is_new: true,
+            auto_rejoin: false,
+            ..Flags::of_joiner("m1", &urls(1))
+        },
+    );
+    for (other_end, is_late) in [((1, 3), false), ((2, 4), true)] {
+        let mut machine = process(1, false);
+        let answers = Answers::from([answer(2, &log(2, &cluster, other_end))]);
+        attempt(&mut machine, &flags, Directory::Empty, answers);
+        let seen = run(&mut machine, &own, true, Record::default());
+        let actions = machine.handle(Event::Tick, &seen, Duration::ZERO);
+        assert_eq!(matches!(actions[0], Action::Store), is_late);
+        let mut restarted = process(1, false);
+        run(&mut restarted, &own, true, machine.record().clone());
+        assert_eq!(restarted.gate().may_lead(own.log_end), !is_late);
+    }
+}
+
+#[test]
+fn the_floor_awaits_a_voter_that_only_an_answer_lists() {
+    let (own, grown) = (log(1, &voters(&[1, 2]), (1, 2)), voters(&[1, 2, 3]));
+    let mut roll = RollCall::default();
+    let mut note = |care, id, end| {
+        let answers = Answers::from([answer(id, &log(id, &grown, end))]);
+        roll.note(care, own.identity, &answers)
+    };
+    assert_eq!(note(Care::First, 2, (2, 9)), Care::Late);
+    let floor = Floor {
+        term: Term(3),
+        log_end: (Term(3), LogIndex(8)),
+    };
+    assert_eq!(note(Care::Late, 3, (3, 8)), Care::Floor(floor));
+}
+
+#[test]
+fn a_voter_of_etcd_answers_the_roll_call_and_sets_no_floor() {
+    let cluster = voters(&[1, 2, 3]);
+    let mut answers = Answers::from([2, 3].map(|id| answer(id, &log(id, &cluster, (id, 9)))));
+    if let Some(Answer::Running(it)) = answers.get_mut(&urls(3).concat()) {
+        it.program = Program::Etcd(None);
+    }
+    let own = log(1, &cluster, (1, 3)).identity;
+    let floor = Floor {
+        term: Term(2),
+        log_end: (Term(2), LogIndex(9)),
+    };
+    let care = RollCall::default().note(Care::First, own, &answers);
+    assert_eq!(care, Care::Floor(floor));
+}
