@@ -187,8 +187,10 @@ fn advance(facts: &Facts, recovery: &Recovery, decision: &mut Decision) -> Optio
         facts.pod_name(recovery.order.survivor),
     );
     let is_ordered = match recovery.order.is_own() {
-        // An operator's order withdraws that of the controller.
-        true => new_order(facts, &decision.record).is_none(),
+        // An operator withdraws the controller's order by another one, or by a size without the survivor.
+        true => {
+            new_order(facts, &decision.record).is_none() && recovery.order.survivor < facts.replicas
+        }
         false => facts.settings.recovery == Some(recovery.order),
     };
     let is_needed = is_ordered && !facts.pods.values().any(|it| it.has_leader);
