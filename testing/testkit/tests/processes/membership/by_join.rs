@@ -1,18 +1,19 @@
-//! Members with `--join` form, grow, shrink and move their cluster.
+//! Members with `--join` form, grow and shrink their cluster.
 
 use std::collections::BTreeSet;
 
 use ferrite_testkit::ServerKind::{self, Etcd, Etcd36, Ferrite};
 use ferrite_testkit::{
     Builder, CertParams, Cluster, NameServer, Outcome, Pki, Ports, WAIT_TIMEOUT, Workload, calls,
-    eventually, pb, put_until_accepted, run, run_ferrite, wait_until,
+    eventually, pb, put_until_accepted, run_ferrite, wait_until,
 };
+use serde_json::Value;
 
 use crate::beside_others;
 use crate::support::wire;
 
 /// Machines on which a learner votes after 0.6 seconds, and a voter counts as dead after 6.
-pub(super) fn machines(count: usize) -> Builder {
+pub(crate) fn machines(count: usize) -> Builder {
     Cluster::builder()
         .members(count)
         .heartbeat_ms(20)
@@ -81,6 +82,66 @@ async fn is_refused(cluster: &Cluster, at: usize, command: &str, reason: &str) {
     .await;
 }
 
+/// Runs `etcdutl` on the data directory of a machine.
+pub(super) async fn etcdutl(cluster: &Cluster, at: usize, command: &str) -> Outcome {
+    let directory = cluster.member(at).data_dir().display();
+    let line = format!("{command} --data-dir={directory}");
+    let outcome = tokio::task::spawn_blocking(move || {
+        run_ferrite("etcdutl", &Vec::from_iter(line.split(' ')))
+    });
+    outcome.await.expect("etcdutl runs")
+}
+
+/// The same for a command that must succeed. Returns its output.
+pub(crate) async fn utl_succeeds(cluster: &Cluster, at: usize, command: &str) -> String {
+    let outcome = etcdutl(cluster, at, &format!("{command} --timeout=25s")).await;
+    assert_eq!(outcome.code(), Some(0), "{command}: {}", outcome.text());
+    outcome.stdout
+}
+
+/// Repeats a command of `etcdutl` until it fails for this reason. Only a dry run may succeed meanwhile.
+pub(super) async fn utl_is_refused(cluster: &Cluster, at: usize, command: &str, reason: &str) {
+    wait_until(reason, async || {
+        let outcome = etcdutl(cluster, at, command).await;
+        let text = outcome.text();
+        assert!(
+            outcome.code() != Some(0) || command.contains("--dry-run"),
+            "{text}"
+        );
+        eprintln!("{command}: {text}");
+        outcome.code() == Some(1) && outcome.stderr.contains(reason)
+    })
+    .await;
+}
+
+/// Waits until `etcdutl recover --dry-run` beside a process shows this many processes. Returns its JSON.
+pub(crate) async fn survey(cluster: &Cluster, at: usize, count: usize) -> Value {
+    eventually("all processes are shown", WAIT_TIMEOUT, async || {
+        let outcome = etcdutl(cluster, at, "recover --dry-run -w json").await;
+        eprintln!("{}", outcome.text());
+        let report: Value = serde_json::from_str(&outcome.stdout).ok()?;
+        let processes = report["processes"].as_array()?;
+        let has_log = |it: &Value| it["lastIndex"].is_u64();
+        (processes.len() == count && processes.iter().all(has_log)).then_some(report)
+    })
+    .await
+}
+
+/// Checks that a machine acknowledges no write within ten short election timeouts.
+pub(super) async fn takes_no_write(cluster: &Cluster, at: usize) {
+    let outcome = etcdctl(cluster, at, "--command-timeout=2s put refused v").await;
+    assert_ne!(outcome.code(), Some(0), "m{at}");
+}
+
+/// The IDs with which a machine serves.
+pub(super) async fn header(cluster: &Cluster, at: usize) -> pb::ResponseHeader {
+    eventually("the member tells its IDs", WAIT_TIMEOUT, async || {
+        let list = calls::try_linearizable_members(&cluster.client(at)).await;
+        list.ok()?.into_inner().header
+    })
+    .await
+}
+
 pub(super) async fn says(cluster: &Cluster, at: usize, text: &str) {
     cluster.member(at).await_log(text).await;
 }
@@ -107,7 +168,7 @@ pub(super) async fn members_until(
 }
 
 /// Waits until these machines are the voters, and there is no learner. Returns their IDs.
-pub(super) async fn vote(cluster: &Cluster, indexes: &[usize]) -> BTreeSet<u64> {
+pub(crate) async fn vote(cluster: &Cluster, indexes: &[usize]) -> BTreeSet<u64> {
     let votes = |it: &pb::Member| {
         !it.is_learner
             && !it.client_urls.is_empty()
@@ -119,19 +180,6 @@ pub(super) async fn vote(cluster: &Cluster, indexes: &[usize]) -> BTreeSet<u64> 
         all.len() == indexes.len() && all.iter().all(votes)
     });
     members.await.iter().map(|it| it.id).collect()
-}
-
-/// Waits until these members have stored that this many others have `--join`. They do so in their first round with all of them.
-pub(super) async fn know_joiners(cluster: &Cluster, indexes: &[usize], count: usize) {
-    let knows = |at: &usize| {
-        let path = cluster.member(*at).data_dir().join("member/orders");
-        let record = ferrite_datadir::record_file::read::<ferrite_lifecycle::record::Record>(
-            &ferrite_datadir::disk::Disk::real(),
-            &path,
-        );
-        record.is_ok_and(|it| it.is_some_and(|it| it.joiners.len() == count))
-    };
-    ferrite_testkit::wait_until("the members have met", async || indexes.iter().all(knows)).await;
 }
 
 pub(super) async fn three_voters(builder: Builder) -> Cluster {
@@ -287,16 +335,7 @@ async fn a_spare_replaces_a_dead_voter_and_a_leaver_needs_an_order() {
     says(&cluster, 2, "admits 3 voters").await;
     leave(&cluster, 1).await;
     vote(&cluster, &[0, 2, 3]).await;
-    let arguments = [
-        "recover".as_ref(),
-        "--data-dir".as_ref(),
-        cluster.member(1).data_dir(),
-    ];
-    assert!(
-        run_ferrite("etcdutl", &arguments)
-            .stderr
-            .contains("a running member")
-    );
+    utl_is_refused(&cluster, 1, "recover --dry-run", "has a leader").await;
     order(&cluster, 0, "cluster resize 4").await;
     wipe(&cluster, 1);
     cluster.members().iter().for_each(|it| it.kill9());
@@ -341,72 +380,6 @@ async fn without_auto_rejoin_a_lost_log_waits_for_its_volume_or_a_removal() {
     leave(&cluster, 2).await;
     order(&cluster, 0, "member admit m2").await;
     vote(&cluster, &[2, 0, 1]).await;
-}
-
-#[tokio::test]
-async fn all_members_move_and_swap_their_addresses() {
-    let _shared = beside_others().await;
-    let cluster = three_voters(machines(3)).await;
-    let ids = vote(&cluster, &[0, 1, 2]).await;
-    // `--join` names one new address, beside the old ones.
-    let mut urls = [new_url(), new_url(), new_url()];
-    for _ in 0..2 {
-        let revision = put_until_accepted(&cluster.client_all(), "key").await;
-        cluster.members().iter().for_each(|it| it.kill9());
-        (0..2).for_each(|index| start_at(&cluster, index, &urls[index], &["--join", &urls[0]]));
-        says(&cluster, 1, "and is listed at").await;
-        start_at(&cluster, 2, &urls[2], &["--join", &urls[0]]);
-        let has_moved = |it: &pb::Member| {
-            (0..3).any(|index| {
-                it.name == cluster.member(index).name() && it.peer_urls == urls[index..=index]
-            })
-        };
-        members_until(&cluster, 0, |all| all.iter().all(has_moved)).await;
-        assert_eq!(vote(&cluster, &[0, 1, 2]).await, ids);
-        assert!(cluster.wait_healthy().await >= revision);
-        urls.rotate_left(1);
-    }
-}
-
-#[tokio::test]
-async fn an_older_copy_of_a_disk_at_another_url_costs_no_write() {
-    let _shared = beside_others().await;
-    let cluster = three_voters(machines(4)).await;
-    let [original, ahead, behind, copy] = [0, 1, 2, 3].map(|index| cluster.member(index));
-    original.terminate().await;
-    let copied = run(
-        "cp".as_ref(),
-        &["-aT".as_ref(), original.data_dir(), copy.data_dir()],
-        WAIT_TIMEOUT,
-    );
-    assert_eq!(copied.code(), Some(0));
-    behind.kill9();
-    start(&cluster, &[0, 3], &[]);
-    says(&cluster, 3, "another process runs there").await;
-    let revision = put_until_accepted(&cluster.client(1), "key").await;
-    original.kill9();
-    ahead.kill9();
-    behind.start();
-    says(&cluster, 2, "no leader for").await;
-    assert!(!behind.log_contains("elected leader"));
-    // Nor may the two elect a leader if either loses its flag.
-    for (index, member) in [(2, behind), (3, copy)] {
-        member.kill9();
-        member.start_as_with(Ferrite, &[]);
-        says(&cluster, index, "no leader for").await;
-        assert!(!member.log_contains("elected leader"));
-        member.kill9();
-        start(&cluster, &[index], &[]);
-    }
-    ahead.start();
-    members_until(&cluster, 1, |all| {
-        all.iter().any(|it| it.peer_urls == [copy.peer_url()])
-    })
-    .await;
-    assert!(cluster.wait_healthy().await >= revision);
-    cluster.hash_kv_all(revision).await;
-    original.start();
-    says(&cluster, 0, "another process runs there").await;
 }
 
 #[tokio::test]

@@ -11,9 +11,16 @@ use super::by_join::{
 };
 use crate::beside_others;
 
+/// Recovers the directory of a stopped machine, for the peer URL of that machine.
 pub(super) fn recover(cluster: &Cluster, index: usize) {
+    recover_for(cluster, index, cluster.member(index).peer_url());
+}
+
+pub(super) fn recover_for(cluster: &Cluster, index: usize, url: &str) {
     let arguments = [
         "recover".as_ref(),
+        "--initial-advertise-peer-urls".as_ref(),
+        url.as_ref(),
         "--data-dir".as_ref(),
         cluster.member(index).data_dir(),
     ];
@@ -52,7 +59,7 @@ async fn only_empty_members_join_a_recovered_cluster() {
         .start_as_with(Ferrite, &["--join", &new_url()]);
     says(&cluster, 2, "etcdutl recover has replaced").await;
     says(&cluster, 2, "no leader for").await;
-    assert!(!cluster.member(2).log_contains("use etcdutl recover"));
+    assert!(!cluster.member(2).log_contains("run etcdutl recover on"));
     assert!(
         etcdctl(&cluster, 1, "get key --consistency=s")
             .await
@@ -225,10 +232,11 @@ async fn a_rehearsed_recovery_takes_no_spare_and_stops_no_member() {
     let arguments = ["-aT".as_ref(), original.data_dir(), copy.data_dir()];
     assert_eq!(run("cp".as_ref(), &arguments, WAIT_TIMEOUT).code(), Some(0));
     original.start();
-    recover(&cluster, 4);
+    let url = new_url();
+    recover_for(&cluster, 4, &url);
 
     // Outside `--join`, the copy does not disturb an election.
-    start_at(&cluster, 4, &new_url(), &[]);
+    start_at(&cluster, 4, &url, &[]);
     says(&cluster, 3, "different origins").await;
     (1..3).for_each(|index| cluster.member(index).kill9());
     says(&cluster, 0, "no leader for").await;
@@ -237,6 +245,7 @@ async fn a_rehearsed_recovery_takes_no_spare_and_stops_no_member() {
 
     // Inside, it does not keep a member from a cluster with a leader.
     copy.kill9();
+    recover(&cluster, 4);
     start(&cluster, &[4], &[]);
     says(&cluster, 0, "etcdutl recover has replaced").await;
     original.start();

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls, pb, put_until_accepted};
+use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls, put_until_accepted};
 
 use super::by_join::{
-    machines, members_until, new_url, order, says, start, start_at, steady_machines, three_voters,
-    vote,
+    machines, members_until, order, says, start, steady_machines, three_voters, vote,
 };
 use crate::beside_others;
 
@@ -67,74 +66,6 @@ async fn a_spare_tells_systemd_that_it_is_ready() {
     assert!(received.is_ok() && said == *b"READY=1");
     says(&cluster, 1, "admits 1 voters").await;
     assert_eq!(calls::members(&cluster.client(0)).await.len(), 1);
-}
-
-#[tokio::test]
-async fn a_member_that_moves_without_its_database_is_listed_and_repaired() {
-    let _shared = beside_others().await;
-    let cluster = three_voters(machines(3)).await;
-    let ids = vote(&cluster, &[0, 1, 2]).await;
-    super::by_join::know_joiners(&cluster, &[0, 1, 2], 2).await;
-    cluster.member(2).terminate().await;
-    std::fs::remove_file(cluster.member(2).data_dir().join("member/snap/db")).expect("a database");
-    start_at(&cluster, 2, &new_url(), &[]);
-    assert_eq!(vote(&cluster, &[2, 0, 1]).await, ids);
-}
-
-#[tokio::test]
-async fn all_voters_move_although_one_has_missed_an_update_of_its_url() {
-    let _shared = beside_others().await;
-    let cluster = three_voters(machines(3)).await;
-    let id = calls::status(&cluster.client(2))
-        .await
-        .header
-        .expect("a header")
-        .member_id;
-    cluster.member(2).kill9();
-    order(
-        &cluster,
-        0,
-        &format!("member update {id:x} --peer-urls={}", new_url()),
-    )
-    .await;
-    cluster.wait_healthy().await;
-    (0..2).for_each(|at| cluster.member(at).kill9());
-    let urls = [new_url(), new_url(), new_url()];
-    (0..3).for_each(|at| start_at(&cluster, at, &urls[at], &["--join", &urls[0]]));
-    members_until(&cluster, 2, |all| {
-        all.iter().all(|it| urls.contains(&it.peer_urls[0]))
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn an_update_that_would_need_a_hanging_disk_is_refused() {
-    let _shared = beside_others().await;
-    let cluster = three_voters(machines(3).sync_time(Duration::ZERO)).await;
-    cluster.move_leader(0).await;
-    let header = calls::status(&cluster.client(1)).await.header;
-    let update = pb::MemberUpdateRequest {
-        id: header.expect("a header").member_id,
-        peer_urls: vec![new_url()],
-    };
-    cluster.member(2).set_sync_time(4 * WAIT_TIMEOUT);
-    put_until_accepted(&cluster.client(0), "before").await;
-    (cluster
-        .member(2)
-        .await_log("the disk of the write-ahead log does not answer"))
-    .await;
-    let refused = cluster
-        .client(0)
-        .cluster()
-        .member_update(update.clone())
-        .await;
-    assert_eq!(
-        refused.expect_err("at the leader").message(),
-        "etcdserver: unhealthy cluster"
-    );
-    let forwarded = cluster.client(1).cluster().member_update(update).await;
-    assert!(forwarded.is_err());
-    put_until_accepted(&cluster.client(0), "after").await;
 }
 
 #[tokio::test]

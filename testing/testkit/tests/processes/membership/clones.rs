@@ -213,29 +213,31 @@ async fn a_process_that_waits_for_the_directory_of_its_predecessor_is_no_clone()
     assert!(!new.log_contains(CLONE_WAITS));
 }
 
-async fn assert_forced_clone_serves_alone(cluster: &Cluster, flags: &[&str]) {
+async fn assert_forced_clone_is_refused(cluster: &Cluster, flags: &[&str]) {
     let others = machines(1).build();
     let (real, clone) = (cluster.member(0), others.member(0));
     let ids = vote(cluster, &[0, 1, 2]).await;
     copy_first_member(cluster, clone).await;
     start_clone(clone, real, &[flags, &["--force-new-cluster"]].concat());
-    clone.await_log(READY).await;
+    assert!(!clone.exit(WAIT_TIMEOUT).await.success());
+    let log = clone.log();
+    assert!(log.contains("of a copy, use etcdutl recover"), "{log}");
     write(cluster, &[0, 1, 2]).await;
     assert_eq!(vote(cluster, &[0, 1, 2]).await, ids);
 }
 
 #[tokio::test]
-async fn a_clone_can_be_forced_into_a_cluster_of_its_own() {
+async fn a_clone_cannot_be_forced_beside_its_cluster() {
     let _shared = beside_others().await;
     let cluster = three_voters(steady_machines(3)).await;
-    assert_forced_clone_serves_alone(&cluster, &[&join_flag(&cluster)]).await;
+    assert_forced_clone_is_refused(&cluster, &[&join_flag(&cluster)]).await;
 }
 
 #[tokio::test]
-async fn a_clone_with_static_flags_can_be_forced_into_a_cluster_of_its_own() {
+async fn a_clone_with_static_flags_cannot_be_forced_beside_its_cluster() {
     let _shared = beside_others().await;
     let cluster = steady_machines(3).start().await;
-    assert_forced_clone_serves_alone(&cluster, &[]).await;
+    assert_forced_clone_is_refused(&cluster, &[]).await;
 }
 
 #[tokio::test]

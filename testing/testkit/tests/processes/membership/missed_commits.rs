@@ -17,7 +17,6 @@ use crate::{STABLE_ELECTION_MS, beside_others};
 
 const UNCONFIRMED: &str = "the voters have not confirmed the removal";
 
-/// These members have static flags, so they exchange no listings.
 async fn learn_removal_from_witness(survivor: ServerKind) {
     let _shared = beside_others().await;
     let builder = Cluster::builder()

@@ -390,6 +390,45 @@ async fn join_prefers_known_addresses_to_guessed_ones_while_the_name_server_is_s
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
+async fn a_member_on_the_wildcard_address_keeps_its_id_while_a_floating_address_comes_and_goes() {
+    const COMES: &str = "ip address add 10.39.0.100/24 dev near";
+    const BECOMES_THE_SOURCE: &str = "ip address add 10.39.0.100/24 dev near
+        ip route replace 10.39.0.0/24 dev near src 10.39.0.100
+        ip route add default via 10.39.0.2 src 10.39.0.100";
+    const GOES: &str = "ip address delete 10.39.0.100/24 dev near";
+    let _turn = beside_others().await;
+    let machine = Machine::new("", "").await;
+    let start = async |n: u16, awaited: &str| {
+        let name = format!("m{n}");
+        let flags = format!(
+            "{} --join=10.39.0.100:2380,10.39.0.100:3380 --cluster-size=2 --auto-init
+            --listen-peer-urls=http://0.0.0.0:{n}380 --listen-client-urls=http://0.0.0.0:{n}379",
+            machine.identity(&name)
+        );
+        machine.etcd(&name, &flags, &[], awaited).await
+    };
+    // Both members are needed for a write.
+    let members = || {
+        machine.etcdctl("--endpoints=127.0.0.1:3379 put k v");
+        machine.etcdctl("--endpoints=127.0.0.1:3379 member list")
+    };
+    machine.shell(COMES);
+    let first = start(2, "empty members").await;
+    let mut second = start(3, READY).await;
+    first.logs(READY).await;
+    let before = members();
+    assert!(!before.contains("10.39.0.100"), "{before}");
+    for change in [GOES, BECOMES_THE_SOURCE] {
+        machine.shell(change);
+        assert_eq!(members(), before);
+        drop(second);
+        second = start(3, READY).await;
+        assert_eq!(members(), before);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn join_names_a_peer_url_that_two_machines_advertise_and_an_empty_variable() {
     let _turn = beside_others().await;
     let machine = Machine::new("", "").await;

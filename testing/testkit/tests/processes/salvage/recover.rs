@@ -118,7 +118,7 @@ async fn refusals_change_nothing_and_the_result_keeps_users_leases_and_its_own_a
         let request = requests::alarm(action, member_id, alarm);
         calls::alarm(&client, request).await;
     }
-    refusal(&recover(dir, &[&flag, "--timeout=1ms"]), "a running member");
+    refusal(&recover(dir, &[&flag, "--timeout=25s"]), "without --join");
     member.terminate().await;
     let markers = ["log-fault", "promise", "history"].map(|name| dir.join("member").join(name));
     for marker in &markers[..2] {
