@@ -76,7 +76,8 @@ impl Care {
                         || injected_bug!("floor-has-no-log"))
             }
             (MsgApp | MsgHeartbeat | MsgSnap | MsgTimeoutNow, Care::Floor(floor)) => {
-                message.term >= floor.term
+                // Raft refuses an earlier leader, and tells it its term. Otherwise that leader might never be replaced.
+                message.term >= floor.term || message.term < own.term
             }
             (MsgApp | MsgHeartbeat | MsgSnap | MsgTimeoutNow, _) => {
                 own.vote != MemberId::NONE && (message.term, message.from) == (own.term, own.vote)

@@ -8,6 +8,7 @@ use ferrite_lifecycle::founder::{Care, Floor, RollCall};
 use ferrite_lifecycle::machine::{Action, Event};
 use ferrite_lifecycle::record::Record;
 use ferrite_lifecycle::start::Directory;
+use ferrite_proto::raftpb::{HardState, Message, MessageType};
 use ferrite_proto::{LogIndex, Term};
 
 use crate::processes::{answer, attempt, log, process, run, urls, voters};
@@ -67,4 +68,26 @@ fn a_voter_of_etcd_answers_the_roll_call_and_sets_no_floor() {
     };
     let care = RollCall::default().note(Care::First, own, &answers);
     assert_eq!(care, Care::Floor(floor));
+}
+
+/// Two founders that have lost an election have each other's term as their floor, and only they know that term.
+#[test]
+fn a_leader_below_the_floor_reaches_raft_only_to_be_refused() {
+    let care = Care::Floor(Floor {
+        term: Term(3),
+        log_end: (Term(2), LogIndex(9)),
+    });
+    let heartbeat = Message {
+        msg_type: MessageType::MsgHeartbeat as i32,
+        term: Term(2),
+        ..Message::default()
+    };
+    for (own_term, is_admitted) in [(1, false), (2, false), (3, true)] {
+        let own = HardState {
+            term: Term(own_term),
+            ..HardState::default()
+        };
+        let log_end = (Term(1), LogIndex(5));
+        assert_eq!(care.admits(&heartbeat, own, log_end), is_admitted);
+    }
 }
