@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::directory::Identity;
 use crate::history::{History, has_begun};
-use crate::join::recovery::Holding;
+use crate::holding::Holding;
 use crate::orders::Orders;
 use crate::succession::Entries;
 

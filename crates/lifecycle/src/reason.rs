@@ -147,120 +147,130 @@ fn spare_disks(count: usize) -> String {
 impl Reason {
     /// The wait that a member publishes.
     pub fn wait(&self) -> Wait {
-        let (state, way_out) = match self {
-            Reason::HealedAgain => (State::Start, "If this repeats, check the disk"),
-            Reason::UnexplainedRemoval => (
-                State::Removed,
-                "Start the other members, and let them reach this one: they may need it to learn of the removal. If this member was removed on purpose, stop it when the others accept writes",
-            ),
-            Reason::FewVoters(..) => (
-                State::Quorum,
-                "Start the other members with their data at their listed addresses. If they cannot return, run etcdutl recover on one machine; see docs/recover/disaster-recovery.md",
-            ),
-            Reason::Clone(_) => (
-                State::Move,
-                "Stop this process. Do not remove its ID from the cluster, because that is the ID of the real member. If this is the real member, stop the other process, and restart this one; see docs/recover/copies.md",
-            ),
-            Reason::Unlisted(..) => (
-                State::Move,
-                "Start the other members at their listed addresses, or this one at its own. If that cannot give a quorum, or this is a drill, run etcdutl recover on one machine; see docs/recover/disaster-recovery.md",
-            ),
-            Reason::Relisted(_) => (
-                State::Move,
-                "Restart this member at the listed URLs, or run etcdctl member update again. At other URLs, it starts as a newcomer",
-            ),
-            Reason::Recovering => (
-                State::Quorum,
-                "Let etcdutl recover finish, or run it again; see docs/recover/disaster-recovery.md",
-            ),
-            Reason::Unvouched(_) | Reason::BelowFloor => (
-                State::Start,
-                "Start the other members. If this member has never run before, run etcdutl trust with its data directory; see docs/recover/copies.md",
-            ),
-            Reason::Replaced(_) => (
-                State::History,
-                "Stop this member, move its data directory away, and start it again. To keep this cluster instead, run etcdutl trust with the data directory of this member; see docs/recover/copies.md",
-            ),
-            Reason::Recovered(_) => (
-                State::History,
-                "This member goes on. After a rehearsal, stop the recovered cluster. After a real recovery, stop the members of this one, and start them empty",
-            ),
-            Reason::Outgrown(_) => (
-                State::History,
-                "Mount the current volume of this member. If that is lost, run etcdutl trust with the data directory of this member and that URL, which gives this data up. To keep this data instead, stop this member and run etcdutl recover; see docs/recover/copies.md",
-            ),
-            Reason::Restored(_) => (
-                State::History,
-                "Start that member. If its volume is lost, start it with an empty one, or run etcdutl trust with the data directory of this member; see docs/recover/kubernetes-copies.md",
-            ),
-            Reason::Stranger(_) => (
-                State::History,
-                "If the address is outdated, take it out of --join. Otherwise stop the members whose data is to be given up, and start them empty",
-            ),
-            Reason::Unstored(_) => (State::Join, "Check the disk of this member"),
-            Reason::FewRestored => (
-                State::History,
-                "Restore the other members from the same snapshot, and start them. If this member was salvaged instead, stop it and run etcdutl recover; see docs/recover/disaster-recovery.md",
-            ),
-            Reason::OtherHistories(..) => (
-                State::History,
-                "During a restore, restore the remaining members. Otherwise choose the data to keep, and replace the other members; see docs/recover/disaster-recovery.md",
-            ),
-            Reason::OtherVolume => (
-                State::Start,
-                "Mount both volumes of this member. If you have put matching log files back, delete the file history in --wal-dir. If a volume is lost, replace the member; see docs/recover/disaster-recovery.md",
-            ),
-            Reason::Rejoin(..) => (
-                State::Rejoin,
-                "The rejoin continues by itself when all members run. To give the member up, stop it, and then remove its entries with etcdctl member remove",
-            ),
-            Reason::Join(..) => (
-                State::Join,
-                "The join continues by itself when that is so. To give the learner up, stop it",
-            ),
-            Reason::HeldChange => (
-                State::Quorum,
-                "Start the other member with data, or repair the link to it. If there is none, stop the leader and run etcdutl recover on it; see docs/start/two-sites.md",
-            ),
-            Reason::FalseWitness => (
-                State::Witness,
-                "Stop it, and give that machine a new ID; see docs/start/two-sites.md",
-            ),
-            Reason::BehindWitness(..) => (
-                State::Quorum,
-                "Start the other member with data. If that is lost for good, etcdutl recover gives those entries up; see docs/start/two-sites.md",
-            ),
-            Reason::DiskBypassed(_) | Reason::BehindDisk(_) => (
-                State::Disk,
-                "Stop no other member. Repair the disk, or replace this member; see docs/run/slow-disks.md",
-            ),
-            Reason::LowSpace | Reason::FullDisk(_) => (
-                State::Space,
-                "Free space on the disks of --data-dir and --wal-dir, or enlarge them. The member then goes on by itself; see docs/run/full-disk.md",
-            ),
-            Reason::SameName(..) => (State::Init, "Give each member a --name of its own"),
-            Reason::OtherSize(..) => (State::Init, "Give all members the same --cluster-size"),
-            Reason::OtherToken(..) => (
-                State::Init,
-                "Give all members the same token, or take that address out of --join",
-            ),
-            Reason::NoCluster(..) => (
-                State::Init,
-                "For a new cluster, start all members, each with a peer URL of its own, and run etcdctl cluster init at one of them. Otherwise mount the volumes, and check --join and the network",
-            ),
-            Reason::Promised(..) => (
-                State::Init,
-                "Start the member that has received the command. If it is lost for good, delete the file member/promise in the data directories of the others",
-            ),
-            Reason::NoPromise(..) => (
-                State::Init,
-                "That member must reach the peer URL of this one, and see no member with data",
-            ),
-        };
         Wait {
-            state,
+            state: self.state(),
             reason: self.to_string(),
-            way_out,
+            way_out: self.way_out(),
+        }
+    }
+
+    fn state(&self) -> State {
+        match self {
+            Reason::HealedAgain
+            | Reason::Unvouched(_)
+            | Reason::BelowFloor
+            | Reason::OtherVolume => State::Start,
+            Reason::UnexplainedRemoval => State::Removed,
+            Reason::FewVoters(..)
+            | Reason::Recovering
+            | Reason::HeldChange
+            | Reason::BehindWitness(..) => State::Quorum,
+            Reason::Clone(_) | Reason::Unlisted(..) | Reason::Relisted(_) => State::Move,
+            Reason::Replaced(_)
+            | Reason::Recovered(_)
+            | Reason::Outgrown(_)
+            | Reason::Restored(_)
+            | Reason::Stranger(_)
+            | Reason::FewRestored
+            | Reason::OtherHistories(..) => State::History,
+            Reason::Unstored(_) | Reason::Join(..) => State::Join,
+            Reason::Rejoin(..) => State::Rejoin,
+            Reason::FalseWitness => State::Witness,
+            Reason::DiskBypassed(_) | Reason::BehindDisk(_) => State::Disk,
+            Reason::LowSpace | Reason::FullDisk(_) => State::Space,
+            Reason::SameName(..)
+            | Reason::OtherSize(..)
+            | Reason::OtherToken(..)
+            | Reason::NoCluster(..)
+            | Reason::Promised(..)
+            | Reason::NoPromise(..) => State::Init,
+        }
+    }
+
+    fn way_out(&self) -> &'static str {
+        match self {
+            Reason::HealedAgain => "If this repeats, check the disk",
+            Reason::UnexplainedRemoval => {
+                "Start the other members, and let them reach this one: they may need it to learn of the removal. If this member was removed on purpose, stop it when the others accept writes"
+            }
+            Reason::FewVoters(..) => {
+                "Start the other members with their data at their listed addresses. If they cannot return, run etcdutl recover on one machine; see docs/recover/disaster-recovery.md"
+            }
+            Reason::Clone(_) => {
+                "Stop this process. Do not remove its ID from the cluster, because that is the ID of the real member. If this is the real member, stop the other process, and restart this one; see docs/recover/copies.md"
+            }
+            Reason::Unlisted(..) => {
+                "Start the other members at their listed addresses, or this one at its own. If that cannot give a quorum, or this is a drill, run etcdutl recover on one machine; see docs/recover/disaster-recovery.md"
+            }
+            Reason::Relisted(_) => {
+                "Restart this member at the listed URLs, or run etcdctl member update again. At other URLs, it starts as a newcomer"
+            }
+            Reason::Recovering => {
+                "Let etcdutl recover finish, or run it again; see docs/recover/disaster-recovery.md"
+            }
+            Reason::Unvouched(_) | Reason::BelowFloor => {
+                "Start the other members. If this member has never run before, run etcdutl trust with its data directory; see docs/recover/copies.md"
+            }
+            Reason::Replaced(_) => {
+                "Stop this member, move its data directory away, and start it again. To keep this cluster instead, run etcdutl trust with the data directory of this member; see docs/recover/copies.md"
+            }
+            Reason::Recovered(_) => {
+                "This member goes on. After a rehearsal, stop the recovered cluster. After a real recovery, stop the members of this one, and start them empty"
+            }
+            Reason::Outgrown(_) => {
+                "Mount the current volume of this member. If that is lost, run etcdutl trust with the data directory of this member and that URL, which gives this data up. To keep this data instead, stop this member and run etcdutl recover; see docs/recover/copies.md"
+            }
+            Reason::Restored(_) => {
+                "Start that member. If its volume is lost, start it with an empty one, or run etcdutl trust with the data directory of this member; see docs/recover/kubernetes-copies.md"
+            }
+            Reason::Stranger(_) => {
+                "If the address is outdated, take it out of --join. Otherwise stop the members whose data is to be given up, and start them empty"
+            }
+            Reason::Unstored(_) => "Check the disk of this member",
+            Reason::FewRestored => {
+                "Restore the other members from the same snapshot, and start them. If this member was salvaged instead, stop it and run etcdutl recover; see docs/recover/disaster-recovery.md"
+            }
+            Reason::OtherHistories(..) => {
+                "During a restore, restore the remaining members. Otherwise choose the data to keep, and replace the other members; see docs/recover/disaster-recovery.md"
+            }
+            Reason::OtherVolume => {
+                "Mount both volumes of this member. If you have put matching log files back, delete the file history in --wal-dir. If a volume is lost, replace the member; see docs/recover/disaster-recovery.md"
+            }
+            Reason::Rejoin(..) => {
+                "The rejoin continues by itself when all members run. To give the member up, stop it, and then remove its entries with etcdctl member remove"
+            }
+            Reason::Join(..) => {
+                "The join continues by itself when that is so. To give the learner up, stop it"
+            }
+            Reason::HeldChange => {
+                "Start the other member with data, or repair the link to it. If there is none, stop the leader and run etcdutl recover on it; see docs/start/two-sites.md"
+            }
+            Reason::FalseWitness => {
+                "Stop it, and give that machine a new ID; see docs/start/two-sites.md"
+            }
+            Reason::BehindWitness(..) => {
+                "Start the other member with data. If that is lost for good, etcdutl recover gives those entries up; see docs/start/two-sites.md"
+            }
+            Reason::DiskBypassed(_) | Reason::BehindDisk(_) => {
+                "Stop no other member. Repair the disk, or replace this member; see docs/run/slow-disks.md"
+            }
+            Reason::LowSpace | Reason::FullDisk(_) => {
+                "Free space on the disks of --data-dir and --wal-dir, or enlarge them. The member then goes on by itself; see docs/run/full-disk.md"
+            }
+            Reason::SameName(..) => "Give each member a --name of its own",
+            Reason::OtherSize(..) => "Give all members the same --cluster-size",
+            Reason::OtherToken(..) => {
+                "Give all members the same token, or take that address out of --join"
+            }
+            Reason::NoCluster(..) => {
+                "For a new cluster, start all members, each with a peer URL of its own, and run etcdctl cluster init at one of them. Otherwise mount the volumes, and check --join and the network"
+            }
+            Reason::Promised(..) => {
+                "Start the member that has received the command. If it is lost for good, delete the file member/promise in the data directories of the others"
+            }
+            Reason::NoPromise(..) => {
+                "That member must reach the peer URL of this one, and see no member with data"
+            }
         }
     }
 }

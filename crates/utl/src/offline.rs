@@ -153,7 +153,7 @@ fn form(call: &Invocation) -> Result<OutputFormat, Failure> {
 }
 
 /// Fails if the command would read the data of a witness.
-pub(crate) fn with_data(path: PathBuf) -> Result<PathBuf, Failure> {
+fn with_data(path: PathBuf) -> Result<PathBuf, Failure> {
     if !path.as_os_str().is_empty() {
         file::refuse_witness(&path)?;
     }

@@ -4,7 +4,7 @@ pub use ferrite_cli::output_format::OutputFormat;
 use ferrite_cli::{console, go_text, table};
 use ferrite_mvcc::HashKv;
 
-use crate::error::{BAD_FEATURE, Failure};
+use crate::error::{BAD_FEATURE, ERROR, Failure};
 use crate::status::Status;
 
 /// Parses the flag's value. `protobuf` is accepted, but no result can be printed in it.
@@ -147,6 +147,24 @@ fn print(form: OutputFormat, items: &[Item]) -> Result<(), Failure> {
                 "protobuf not supported as output format",
             ));
         }
+    }
+    Ok(())
+}
+
+/// Prints `value` as JSON, or else `text`.
+///
+/// # Errors
+/// The value has no JSON form.
+pub fn json_or_text(
+    form: OutputFormat,
+    value: &impl serde::Serialize,
+    text: &str,
+) -> Result<(), Failure> {
+    if form == OutputFormat::Json {
+        let json = serde_json::to_string(value);
+        console::line(&json.map_err(|error| Failure::new(ERROR, error.to_string()))?);
+    } else {
+        console::line(text);
     }
     Ok(())
 }

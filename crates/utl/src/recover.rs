@@ -2,15 +2,14 @@
 
 use std::path::PathBuf;
 
-use ferrite_cli::console;
 use ferrite_cli::flags::ParsedFlags;
+use ferrite_salvage::file;
 use ferrite_salvage::recover::{Directories, Recovery, Settings, compare};
 use ferrite_salvage::restore::{Output, random_token};
 use ferrite_salvage::salvage::swap::Purpose;
-use serde::Serialize;
 
-use crate::error::{BAD_ARGS, BAD_FEATURE, ERROR, Failure};
-use crate::printer::OutputFormat;
+use crate::error::{BAD_ARGS, BAD_FEATURE, Failure};
+use crate::printer::{OutputFormat, json_or_text};
 
 /// Runs the command.
 ///
@@ -33,11 +32,11 @@ pub fn run(values: &ParsedFlags, form: OutputFormat) -> Result<(), Failure> {
         return Ok(());
     }
     for dirs in &all {
-        crate::offline::with_data(dirs.data.clone())?;
+        file::refuse_witness(&dirs.data)?;
     }
     if values.bool("dry-run") {
         let comparison = compare(&all, timeout)?;
-        print(form, &comparison, &comparison.text())?;
+        json_or_text(form, &comparison, &comparison.text())?;
         return Ok(comparison.check()?);
     }
     let [dirs] = &all[..] else {
@@ -64,7 +63,7 @@ pub fn run(values: &ParsedFlags, form: OutputFormat) -> Result<(), Failure> {
         }),
         ..error.into()
     })?;
-    print(form, &outcome, &outcome.text())
+    json_or_text(form, &outcome, &outcome.text())
 }
 
 fn directories(values: &ParsedFlags) -> Result<Vec<Directories>, Failure> {
@@ -80,14 +79,4 @@ fn directories(values: &ParsedFlags) -> Result<Vec<Directories>, Failure> {
         wal: wal.get(n).filter(|dir| !dir.is_empty()).map(PathBuf::from),
     };
     Ok(data.iter().enumerate().map(pair).collect())
-}
-
-pub(crate) fn print(form: OutputFormat, value: &impl Serialize, text: &str) -> Result<(), Failure> {
-    if form == OutputFormat::Json {
-        let json = serde_json::to_string(value);
-        console::line(&json.map_err(|error| Failure::new(ERROR, error.to_string()))?);
-    } else {
-        console::line(text);
-    }
-    Ok(())
 }

@@ -13,8 +13,7 @@ use ferrite_salvage::recover::{Directories, RecoverError};
 use serde::Serialize;
 
 use crate::error::{BAD_ARGS, ERROR, Failure};
-use crate::printer::OutputFormat;
-use crate::recover::print;
+use crate::printer::{OutputFormat, json_or_text};
 use crate::running_member::{Conversation, POLL, has_passed, no_reply};
 
 /// What the command prints as JSON.
@@ -124,7 +123,8 @@ pub fn run(dirs: &Directories, values: &ParsedFlags, form: OutputFormat) -> Resu
         return Err(Failure::new(BAD_ARGS, text));
     }
     if values.bool("dry-run") {
-        return print(form, &Report::new(&proposal, None), &describe(&proposal)).map(|()| true);
+        return json_or_text(form, &Report::new(&proposal, None), &describe(&proposal))
+            .map(|()| true);
     }
     let mut consent = Consent {
         accepts_loss: values.bool("yes"),
@@ -149,7 +149,7 @@ pub fn run(dirs: &Directories, values: &ParsedFlags, form: OutputFormat) -> Resu
                 let text = format!(
                     "The new cluster {id:x} runs.{others}\nStart any member that is not listed above with an empty data directory."
                 );
-                return print(form, &Report::new(&proposal, Some(id)), &text).map(|()| true);
+                return json_or_text(form, &Report::new(&proposal, Some(id)), &text).map(|()| true);
             }
             Ended::Asks(last) => proposal = last,
         }

@@ -19,8 +19,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use ferrite_injected_bugs::injected_bug;
-use ferrite_membership::{Cluster, ClusterId, member_id};
-use ferrite_proto::{LogIndex, MemberId, Term};
+use ferrite_membership::{ClusterId, member_id};
+use ferrite_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
 use super::place::of_cluster;
@@ -28,72 +28,7 @@ use super::search::joiners;
 use crate::answer::{Answer, Answers, Joiner, Running};
 use crate::directory::Identity;
 use crate::flags::is_same_token;
-
-/// One recovery.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Recovery {
-    /// A digest of its cluster and its processes. So two commands that see the same ones begin the same recovery.
-    pub id: u64,
-    /// The peer URLs of each participant.
-    pub participants: BTreeSet<Vec<String>>,
-}
-
-/// What the operator has agreed to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Consent {
-    /// The recovery may lose acknowledged writes.
-    pub accepts_loss: bool,
-    /// The number of revisions to skip.
-    pub bump_revision: u64,
-}
-
-/// A sound log.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Log {
-    /// The term and the index of its last entry.
-    pub end: (Term, LogIndex),
-    /// The voters after its last entry.
-    pub voters: BTreeSet<MemberId>,
-    /// The voters of the membership that it has applied, if they differ.
-    #[serde(
-        default,
-        rename = "appliedVoters",
-        skip_serializing_if = "BTreeSet::is_empty"
-    )]
-    pub applied_voters: BTreeSet<MemberId>,
-}
-
-impl Log {
-    /// A log that names no voter holds no write.
-    pub fn new(end: (Term, LogIndex), applied: &Cluster, newest: &Cluster) -> Option<Log> {
-        let [mut applied_voters, voters] =
-            [applied, newest].map(|cluster| BTreeSet::from_iter(cluster.voters().map(|it| it.id)));
-        if applied_voters == voters {
-            applied_voters.clear();
-        }
-        (!voters.is_empty()).then_some(Log {
-            end,
-            voters,
-            applied_voters,
-        })
-    }
-}
-
-/// What a process with the data directory of a cluster states for a recovery.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holding {
-    /// The IDs and the history of the directory.
-    pub identity: Identity,
-    /// Its log. That is final only together with a promise.
-    pub log: Option<Log>,
-    /// The recovery for which it has left raft.
-    pub promise: Option<Recovery>,
-    /// The command for that recovery runs at this process.
-    pub consent: Option<Consent>,
-    /// Why it could not make the new cluster.
-    pub failure: Option<String>,
-}
+pub use crate::holding::{Consent, Holding, Log, Recovery};
 
 /// Why a recovery does not begin, or does not go on.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -1,6 +1,6 @@
 //! The commands of `etcdutl`, and the steps of a recovery. Both are decided after a search, in either phase.
 
-use super::state::{Machine, Phase};
+use super::state::{Machine, Pending, Phase};
 use crate::answer::{Answer, Answers, Joiner};
 use crate::command::{Command, Reply};
 use crate::directory::Identity;
@@ -8,16 +8,6 @@ use crate::founder::{Care, Floor};
 use crate::join::place::of_cluster;
 use crate::join::recovery::{Gathering, Holding, Log, Progress, Recovery, Refusal, Step, made_by};
 use crate::observation::Observation;
-
-/// The command that stands.
-#[derive(Debug, Clone)]
-pub(super) struct Pending {
-    id: u64,
-    command: Command,
-    reply: Option<Reply>,
-    /// The reply to [`Command::Trust`], until the record is stored.
-    owed: Option<Reply>,
-}
 
 /// Why `etcdutl trust` is refused.
 #[derive(Debug, thiserror::Error)]

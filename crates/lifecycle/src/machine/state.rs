@@ -8,10 +8,10 @@ use ferrite_injected_bugs::invariant;
 use ferrite_membership::Cluster;
 use ferrite_proto::{LogIndex, MemberId};
 
-use super::commands::Pending;
 use super::contacts::Contacts;
 use super::event::{Call, Outsider, Settings, View};
 use crate::answer::{Answers, Joiner, Plan, Program, Running, Starting};
+use crate::command::{Command, Reply};
 use crate::directory::Identity;
 use crate::founder::{Care, RollCall};
 use crate::gate::Gate;
@@ -101,6 +101,16 @@ pub(super) struct RunState {
     pub(super) size: Option<usize>,
     /// By name.
     pub(super) outsiders: BTreeMap<String, Outsider>,
+}
+
+/// The command that stands.
+#[derive(Debug, Clone)]
+pub(super) struct Pending {
+    pub(super) id: u64,
+    pub(super) command: Command,
+    pub(super) reply: Option<Reply>,
+    /// The reply to [`Command::Trust`], until the record is stored.
+    pub(super) owed: Option<Reply>,
 }
 
 /// See the [module](super).
