@@ -113,7 +113,7 @@ async fn a_clone_never_votes_with_its_data_and_is_at_worst_a_spare() {
         assert!(!cluster.member(at).log_contains(CONNECTED));
     }
 
-    // With a short election timeout, the original soon counts as dead.
+    // With a short election timeout, the cloned voter soon counts as dead.
     kill(&cluster, &[2, 4]);
     start(
         &cluster,
