@@ -256,11 +256,23 @@ impl Site {
             } else if let Some(to) = to {
                 if message.msg_type() == MessageType::MsgHeartbeat {
                     self.compare(from, to)?;
+                } else if message.msg_type() == MessageType::MsgPreVote {
+                    self.note_candidate(from, to);
                 }
                 self.push(to, Input::Peer(message));
             }
         }
         Ok(())
+    }
+
+    /// Counts a request for a vote that only the care of a founder refuses.
+    fn note_candidate(&mut self, candidate: usize, voter: usize) {
+        let is_wiped = self.machines[voter].has_lost_disk
+            && (self.running(voter)).is_some_and(|it| it.history.own().is_untouched_bootstrap());
+        if is_wiped && self.check_keys(candidate).is_err() {
+            self.stats
+                .count("candidates that lack a write of a wiped founder");
+        }
     }
 
     fn transfer(&mut self, from: usize, to: usize, message: &Message) -> Option<()> {
