@@ -2,11 +2,9 @@
 //! operator resizes it, lets members leave and return, and recovers it.
 //!
 //! There is one committed log. Any current voter may lead at each step, with or without having seen the absent members for long. So
-//! no step relies on memory that a kill would end. [`crate::copies`] checks the quorums of members that have moved.
+//! no step relies on memory that a kill would end. A member that has moved is a newcomer; [`crate::places`] checks that.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::Duration;
 
 use ferrite_lifecycle::answer::{
     Answer, Answers, Joiner, Program, Request, Role, Running, Starting,
@@ -17,15 +15,14 @@ use ferrite_lifecycle::history::{History, has_published};
 use ferrite_lifecycle::join::admission::Admission;
 use ferrite_lifecycle::join::health::Health;
 use ferrite_lifecycle::join::{departure, newcomer};
-use ferrite_lifecycle::machine::{Action, Event};
-use ferrite_lifecycle::record::Record;
 use ferrite_lifecycle::rejoin::{self, Change, Facts, Link};
 use ferrite_lifecycle::start::{Directory, Step};
+use ferrite_lifecycle::succession::returning_voter;
 use ferrite_membership::{Cluster, ClusterId, Member};
 use ferrite_proto::{LogIndex, MemberId};
 
 use crate::logs::{BOOTSTRAPPED, Entry, FOREIGN, LogId, Logs};
-use crate::member;
+use crate::member::urls;
 use crate::search::{Successors, System, require};
 
 const MACHINES: usize = 4;
@@ -48,10 +45,6 @@ pub struct State {
     size: usize,
 }
 
-fn urls(address: usize) -> Vec<String> {
-    vec![format!("http://a{address}:1")]
-}
-
 fn identity((cluster_id, member_id): (ClusterId, MemberId)) -> Identity {
     Identity {
         cluster_id,
@@ -64,31 +57,6 @@ fn with(state: &State, at: usize, change: impl FnOnce(&mut Machine)) -> State {
     let mut next = state.clone();
     change(&mut next.machines[at]);
     next
-}
-
-/// The move that a leader proposes after a round. The model of [`crate::bystanders`] has the connections that a mover lacks.
-fn next_move(facts: &Facts<'_>, own: &Joiner) -> Option<rejoin::Step> {
-    let mut seen = member::observation(facts.id, Arc::new(facts.cluster.clone()));
-    (seen.leader, seen.links) = (facts.id, facts.links.clone());
-    let mut answers = facts.answers.clone();
-    let has_moved = |(url, it): (&String, &Answer)| {
-        let member = it
-            .running()
-            .and_then(|it| facts.cluster.member(it.role()?.id));
-        member.is_some_and(|it| !it.peer_urls.contains(url))
-    };
-    answers.iter().any(has_moved).then_some(())?;
-    answers.remove(&own.peer_urls[0]);
-    let record = Record {
-        joiners: facts.cluster.members.keys().copied().collect(),
-        ..Record::default()
-    };
-    let mut machine = member::start(&seen, &own.peer_urls, None, record);
-    let actions = machine.handle(Event::Searched(answers.into(), None), &seen, Duration::ZERO);
-    actions.into_iter().find_map(|action| match action {
-        Action::Execute(_, step @ rejoin::Step::Propose(Change::Move(..)), _) => Some(step),
-        _ => None,
-    })
 }
 
 pub struct Admissions {
@@ -116,12 +84,8 @@ impl Admissions {
     /// The member that runs on a machine.
     fn member(&self, state: &State, at: usize) -> Option<&Member> {
         let (cluster, machine) = (&self.logs[state.log].cluster, state.machines[at]);
-        cluster.member(
-            machine
-                .disk
-                .filter(|it| it.0 == cluster.id && !machine.is_down)?
-                .1,
-        )
+        let (_, id) = (machine.disk).filter(|it| it.0 == cluster.id && !machine.is_down)?;
+        (cluster.member(id)).filter(|it| it.peer_urls == urls(machine.address))
     }
 
     fn current(&self, state: &State) -> impl Iterator<Item = (usize, &Member)> {
@@ -166,7 +130,7 @@ impl Admissions {
                 Some((old, id)) if old != cluster.id => {
                     (self.logs[BOOTSTRAPPED].cluster.clone(), id)
                 }
-                Some((_, id)) if !cluster.is_removed(id) => (cluster.clone(), id),
+                Some((_, id)) if self.member(state, at).is_some() => (cluster.clone(), id),
                 disk => {
                     return Answer::Starting(Starting {
                         is_empty: disk.is_none(),
@@ -212,16 +176,13 @@ impl Admissions {
                 ..state.clone()
             },
         );
-        // The logs refuse the move of a learner, as a rejoin must.
-        if cluster.learners().count() == 0 {
-            let other = (at + 1) % MACHINES;
-            add("moves", with(state, at, |it| it.address += MACHINES));
-            let half = with(state, at, |it| it.address = state.machines[other].address);
-            add(
-                "swaps addresses with the next",
-                with(&half, other, |it| it.address = state.machines[at].address),
-            );
-        }
+        let other = (at + 1) % MACHINES;
+        add("moves", with(state, at, |it| it.address += MACHINES));
+        let half = with(state, at, |it| it.address = state.machines[other].address);
+        add(
+            "swaps addresses with the next",
+            with(&half, other, |it| it.address = state.machines[at].address),
+        );
         if at == 0 && cluster.id == ClusterId(1) {
             let mut next = with(state, at, |it| it.disk = Some((ClusterId(2), MemberId(1))));
             next.machines.iter_mut().for_each(|it| it.left_as = None);
@@ -327,7 +288,7 @@ impl Admissions {
             answers: &answers,
         };
         let all: BTreeSet<MemberId> = cluster.members.keys().copied().collect();
-        let mut steps = vec![next_move(facts, own), rejoin::advance(facts).ok()];
+        let mut steps = vec![rejoin::advance(facts).ok()];
         let mut later = Health::default();
         // A learner whose machine is about to join is not absent for long.
         let is_awaited = |it: &Member| {
@@ -368,11 +329,18 @@ impl Admissions {
     ) -> Result<(), String> {
         let voters = |it: &State| self.logs[it.log].cluster.voters().count();
         let has_successor = self.current(next).any(|(_, it)| it.is_learner);
-        let is_rejoin = rejoin::is_under_way(&self.logs[state.log].cluster);
+        let (before, after) = (&self.logs[state.log].cluster, &self.logs[next.log].cluster);
+        let is_rejoin = returning_voter(before).is_some();
+        // A voter whose address another data directory has taken is removed first.
+        let is_lost = |voter: &Member| {
+            let is_there = |at: usize| urls(state.machines[at].address) == voter.peer_urls;
+            (0..MACHINES).any(|at| is_there(at) && self.member(state, at).is_none())
+        };
+        let mut removed = before.voters().filter(|it| after.is_removed(it.id));
         let present = state.machines.iter().filter(|it| !it.is_down).count();
         require(self.has_quorum(next), at, "takes the quorum away")?;
         require(
-            is_ordered || voters(next) >= voters(state) || has_successor,
+            is_ordered || has_successor || removed.all(is_lost),
             at,
             "removes a voter before its successor has the data",
         )?;
@@ -460,9 +428,7 @@ impl System for Admissions {
         let is_available = |it: &&Machine| {
             !it.is_down && it.left_as.is_none() && it.disk.is_none_or(|it| it.0 == cluster.id)
         };
-        let serving = self
-            .current(state)
-            .filter(|(at, it)| !it.is_learner && it.peer_urls == urls(state.machines[*at].address));
+        let serving = self.current(state).filter(|(_, it)| !it.is_learner);
         match (
             serving.count(),
             state.machines.iter().filter(is_available).count(),
@@ -473,13 +439,6 @@ impl System for Admissions {
     }
 
     fn must_heal(&self, state: &State) -> bool {
-        let running = || {
-            (0..MACHINES)
-                .filter_map(|at| Some((at, self.member(state, at).filter(|it| !it.is_learner)?)))
-        };
-        let unmoved =
-            running().filter(|(at, it)| it.peer_urls == urls(state.machines[*at].address));
-        let voters = self.logs[state.log].cluster.voters().count();
-        running().count() == voters || unmoved.count() > voters / 2
+        self.has_quorum(state)
     }
 }

@@ -1,178 +1,75 @@
-//! Single rounds of the state machine, in situations that take more faults than the search of the models has.
+//! Single rounds of a member beside processes that it must not believe.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use ferrite_lifecycle::answer::{Answer, Answers};
-use ferrite_lifecycle::machine::{Event, Machine};
-use ferrite_lifecycle::observation::Observation;
+use ferrite_lifecycle::answer::Answers;
+use ferrite_lifecycle::machine::{Event, Machine, Settings};
+use ferrite_lifecycle::orders::Orders;
 use ferrite_lifecycle::record::Record;
-use ferrite_membership::{Cluster, ClusterId, Member};
-use ferrite_proto::{LogIndex, MemberId, Term};
+use ferrite_membership::{Cluster, ClusterId};
+use ferrite_proto::{LogIndex, Term};
 
-use crate::member::{self, urls};
+use crate::member::{self, id_at, urls};
 
-/// The voters with these IDs and addresses.
-fn cluster(places: [(u64, usize); 3]) -> Cluster {
-    let voter = |(id, address)| Member {
-        id: MemberId(id),
-        peer_urls: urls(address),
-        ..Member::default()
-    };
-    Cluster::from_members(ClusterId(1), places.map(voter))
+fn three_voters() -> Cluster {
+    Cluster::from_members(ClusterId(1), (0..3).map(member::voter))
 }
 
-/// Whether the voter 1 gives its data up for the cluster of the voter 3, which has these moves of all voters in its past.
-fn obeys_trust(moves: &[u64]) -> bool {
-    let old = |id| member::observation(MemberId(id), Arc::new(cluster([(1, 1), (2, 2), (3, 3)])));
-    let mut later = cluster([(4, 4), (2, 12), (3, 3)]);
-    later.removed.insert(MemberId(1));
-    let leader = Observation {
-        applied: (Term(2), LogIndex(50)),
-        term: Term(2),
-        leader: MemberId(3),
-        ..member::observation(MemberId(3), Arc::new(later))
+/// The first of three voters, with the token 1, after a round with the members at these addresses.
+fn after_round(addresses: &[usize], cluster: &Cluster, token: u64, record: &Record) -> Machine {
+    let start = |address, cluster: &Cluster, token, record| {
+        let place = member::place(id_at(address), cluster, (Term(2), LogIndex(9)));
+        let mut machine = Machine::new(Settings {
+            token: Some(token),
+            ..member::joiner(address)
+        });
+        machine.started(member::restart(&place, record));
+        (machine, member::observation(&place))
     };
-    let start = |seen: &Observation, moves: &[u64]| {
-        let mut record = Record {
-            owner: Some(seen.identity),
-            ..Record::default()
-        };
-        record.standing.moves = moves.to_vec();
-        member::start(seen, &urls(seen.id().0 as usize), None, record)
+    let answer = |address: &usize| {
+        let (machine, seen) = start(*address, cluster, token, record.clone());
+        (urls(*address).concat(), member::statement(&machine, &seen))
     };
-    let answer = |seen: Observation, moves| {
-        let statement = start(&seen, moves).statement(&seen);
-        (
-            urls(seen.id().0 as usize).concat(),
-            Answer::Running(Box::new(statement)),
-        )
-    };
-    let answers = Answers::from([answer(old(2), &[]), answer(leader, moves)]);
-    let mut machine = start(&old(1), &[]);
-    let event = Event::Searched(answers.into(), Some(urls(3).concat()));
-    machine.handle(event, &old(1), Duration::ZERO);
-    machine.record().trusted.is_some()
+    let answers = Answers::from_iter(addresses.iter().map(answer));
+    let (mut machine, seen) = start(0, &three_voters(), 1, Record::default());
+    member::handle(&mut machine, Event::Searched(answers.into()), &seen);
+    machine
 }
 
-/// Two processes that their cluster has replaced still look like a quorum to each other.
-#[test]
-fn a_replaced_voter_obeys_trust_unless_copies_may_have_captured_the_leader() {
-    assert!(obeys_trust(&[]));
-    assert!(!obeys_trust(&[7]));
+/// Whether a member without a leader stays out when it sees a recovered cluster at this address.
+fn stays_out_beside_recovery(address: usize) -> bool {
+    let record = Record {
+        orders: Orders::default().after_recovery(ClusterId(1)),
+        ..Record::default()
+    };
+    let cluster = Cluster::from_members(ClusterId(2), [member::voter(address)]);
+    let machine = after_round(&[address], &cluster, 1, &record);
+    machine.record().replaced_at.is_some()
 }
 
-/// A learner meets a drill. The real voters later move to the drill's addresses.
-#[test]
-fn a_voter_takes_no_listing_of_a_drill_from_a_learner() {
-    let start = |id, address, places, index, (digest, is_open): (Option<u64>, bool)| {
-        let mut cluster = cluster(places);
-        let learner = Member {
-            id: MemberId(4),
-            peer_urls: urls(4),
-            is_learner: true,
-            ..Member::default()
-        };
-        cluster.members.insert(learner.id, learner);
-        let applied = (Term(3), LogIndex(index));
-        let seen = Observation {
-            applied,
-            log_end: applied,
-            ..member::observation(MemberId(id), Arc::new(cluster))
-        };
-        let mut record = Record {
-            owner: Some(seen.identity),
-            ..Record::default()
-        };
-        record.standing.moves.extend(digest);
-        if is_open {
-            record.standing.agreed = [1, 2, 3]
-                .map(|id| (MemberId(id), urls(10 + id as usize)))
-                .into();
-            record.standing.agreed_at = Some((Term(3), LogIndex(10)));
-        }
-        (
-            member::start(&seen, &urls(address), None, record),
-            seen,
-            address,
-        )
-    };
-    type Process = (Machine, Observation, usize);
-    let meet = |(machine, seen, _): &mut Process, (other, its, address): &Process| {
-        let answer = Answer::Running(Box::new(other.statement(its)));
-        let answers = Answers::from([(urls(*address).concat(), answer)]);
-        machine.handle(Event::Searched(answers.into(), None), seen, Duration::ZERO);
-        machine.handle(
-            Event::Stored(Ok(Box::new(machine.record().clone()))),
-            seen,
-            Duration::ZERO,
-        );
-        machine.record().standing.listing.index
-    };
-    let real = [(1, 1), (2, 2), (3, 3)];
-    for is_open in [false, true] {
-        let drill = start(1, 11, [(1, 11), (2, 12), (3, 13)], 19, (Some(7), is_open));
-        let mut learner = start(4, 4, real, 10, (None, false));
-        assert_eq!(meet(&mut learner, &drill), LogIndex(19));
-        let mut voter = start(2, 12, real, 10, (is_open.then_some(8), is_open));
-        assert_eq!(meet(&mut voter, &learner), LogIndex(10), "open: {is_open}");
-        // A learner with the drill's log can get the real moves from the real leader.
-        let moves = (is_open.then_some(8), is_open);
-        let captured = start(4, 4, [(1, 11), (2, 12), (3, 13)], 19, moves);
-        assert_eq!(meet(&mut voter, &captured), LogIndex(10), "open: {is_open}");
-    }
+/// Whether a member gives its log up when the other voters, with this token, state its removal.
+fn believes_removal(token: u64) -> bool {
+    let mut cluster = three_voters();
+    cluster.members.remove(&id_at(0));
+    cluster.removed.insert(id_at(0));
+    after_round(&[1, 2], &cluster, token, &Record::default()).is_given_up()
 }
 
 #[test]
-fn a_voter_believes_a_former_learner_whose_promotion_it_has_missed() {
-    let mut earlier = cluster([(1, 1), (2, 2), (3, 3)]);
-    earlier
-        .members
-        .entry(MemberId(3))
-        .and_modify(|it| it.is_learner = true);
-    let seen = member::observation(MemberId(1), Arc::new(earlier));
-    let its = Observation {
-        applied: (Term(2), LogIndex(50)),
-        ..member::observation(MemberId(3), Arc::new(cluster([(1, 1), (2, 2), (3, 13)])))
-    };
-    let statement = member::start(&its, &urls(13), None, Record::default()).statement(&its);
-    let answers = Answers::from([(urls(13).concat(), Answer::Running(Box::new(statement)))]);
-    let mut machine = member::start(&seen, &urls(1), None, Record::default());
-    machine.handle(Event::Searched(answers.into(), None), &seen, Duration::ZERO);
-    assert_eq!(machine.gate().routes()[&MemberId(3)], urls(13));
-    assert_eq!(machine.gate().committed(), Some(its.applied));
+fn only_a_recovery_at_a_listed_address_stops_a_member() {
+    assert!(stays_out_beside_recovery(2));
+    assert!(!stays_out_beside_recovery(7));
 }
 
 #[test]
-fn a_voter_without_its_moves_names_the_former_learner_that_it_ignores() {
-    let names_candidate = |moves: &[u64]| {
-        let later = cluster([(1, 1), (2, 2), (3, 3)]);
-        let mut earlier = later.clone();
-        earlier
-            .members
-            .entry(MemberId(3))
-            .and_modify(|it| it.is_learner = true);
-        let [(mut machine, seen), (other, its)] =
-            [(1, earlier, moves), (3, later, &[7])].map(|(id, cluster, moves)| {
-                let seen = Observation {
-                    applied: (Term(2), LogIndex(10 * id)),
-                    ..member::observation(MemberId(id), Arc::new(cluster))
-                };
-                let mut record = Record {
-                    owner: Some(seen.identity),
-                    ..Record::default()
-                };
-                record.standing.moves = moves.to_vec();
-                (member::start(&seen, &urls(id as usize), None, record), seen)
-            });
-        let answer = Answer::Running(Box::new(other.statement(&its)));
-        let answers = Answers::from([(urls(3).concat(), answer)]);
-        machine.handle(Event::Searched(answers.into(), None), &seen, Duration::ZERO);
-        let waits = machine.view().waits;
-        waits
-            .iter()
-            .any(|it| it.reason.contains("does not vote for the member at"))
-    };
-    assert!(names_candidate(&[]));
-    assert!(!names_candidate(&[7]));
+fn a_drill_with_another_token_removes_no_member() {
+    assert!(believes_removal(1));
+    assert!(!believes_removal(2));
+}
+
+#[cfg(feature = "mutations")]
+#[test]
+fn the_rounds_show_their_injected_bugs() {
+    ferrite_injected_bugs::enable(Some("bystander-announces-recovery"));
+    assert!(stays_out_beside_recovery(7));
+    ferrite_injected_bugs::enable(Some("token-is-ignored"));
+    assert!(believes_removal(2));
 }

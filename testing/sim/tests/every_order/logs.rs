@@ -5,8 +5,9 @@ use std::ops::Index;
 
 use ferrite_lifecycle::history::{EMPTY_REVISION, History, has_published, mark_of};
 use ferrite_lifecycle::rejoin::Change;
-use ferrite_membership::Cluster;
-use ferrite_proto::MemberId;
+use ferrite_membership::{Cluster, Member};
+use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 /// The number of a log.
 pub type LogId = u32;
@@ -26,6 +27,10 @@ pub enum Entry {
     /// Members publish their names. The number stands for the request ID.
     Publish(Vec<(MemberId, String)>, u8),
     Change(Change),
+    /// An operator gives a member other peer URLs.
+    Update(MemberId, Vec<String>),
+    /// The first entry of the leader of a term.
+    Leader(Term),
     /// A write of a client.
     Write,
 }
@@ -35,8 +40,16 @@ pub enum Entry {
 pub struct Log {
     parent: LogId,
     pub length: u64,
+    /// The term of its last entry, in the models that have terms.
+    pub term: Term,
     pub history: History,
     pub cluster: Cluster,
+}
+
+impl Log {
+    pub fn end(&self) -> (Term, LogIndex) {
+        (self.term, LogIndex(self.length))
+    }
 }
 
 pub struct Logs {
@@ -57,6 +70,7 @@ impl Logs {
         let root = |origin, mark, cluster: &Cluster| Log {
             parent: JOINED,
             length: 1,
+            term: Term(1),
             history: History {
                 origin: Some(origin),
                 mark,
@@ -99,15 +113,20 @@ impl Logs {
                 let mark = mark_of(members[0].0, &before.cluster, &log.cluster, &[*request]);
                 log.history.mark = log.history.mark.or(mark);
             }
-            Entry::Change(Change::Move(id, _))
-                if before.cluster.learners().any(|m| m.id == *id) =>
-            {
-                return Err("etcd before 3.7 makes a voter of an updated learner".into());
-            }
-            Entry::Change(Change::Move(..))
-                if before.cluster.version.is_some_and(|it| it.minor < 7) =>
-            {
-                return Err("etcd 3.6 cannot replay a move".into());
+            Entry::Leader(term) => log.term = *term,
+            Entry::Update(id, peer_urls) => {
+                let member = Member {
+                    id: *id,
+                    peer_urls: peer_urls.clone(),
+                    ..Member::default()
+                };
+                let applied = log.cluster.apply_conf_change(&ConfChange {
+                    id: 0,
+                    change_type: ConfChangeType::ConfChangeUpdateNode as i32,
+                    node_id: *id,
+                    context: member.to_json().into(),
+                });
+                applied.map_err(|error| error.to_string())?;
             }
             Entry::Change(change) => {
                 let applied = log.cluster.apply_conf_change(&change.encode());
@@ -141,7 +160,6 @@ impl Logs {
 /// What a leader does by this change.
 pub fn name_of(change: &Change) -> &'static str {
     match change {
-        Change::Move(..) => "moves a voter",
         Change::Add(_) => "adds a learner",
         Change::Remove(..) => "removes a member",
         Change::Promote(_) => "promotes a learner",

@@ -1,34 +1,37 @@
-//! A model checker: tries every order of faults, operators' mistakes and automatic steps for up to three members.
+//! A model checker: tries every order of faults, operators' mistakes and automatic steps for a few members.
 //!
 //! The decisions are those of `ferrite-lifecycle`. Raft is abstract: any member whose log is not shorter than those of a quorum can
 //! commit an entry on that quorum, and takes any log of the same cluster ID for a copy of its own. Each step may reach any subset
 //! of the members, which stands for kills and partitions. `FERRITE_MODEL_FAULTS` sets the number of faults.
-//! [`bootstrap`], [`admission`], [`copies`], [`bystanders`] and [`recovery`] are the models of members with `--join`, and [`witness`] is that of two machines.
+//! [`founders`] has the first start with static flags, and [`witness`] two machines. The models of members with `--join` are [`bootstrap`],
+//! [`admission`], [`places`], [`recoveries`], [`survivors`] and [`replacement`].
 #![allow(clippy::print_stdout)] // the number of states shows what a run has covered
 
 mod admission;
 mod bootstrap;
-mod bystanders;
-#[path = "../common/mod.rs"]
-mod common;
-mod copies;
 mod encounters;
+mod founders;
 mod logs;
 mod member;
-mod recovery;
+mod places;
+mod raft;
+mod recoveries;
+mod replacement;
 mod search;
 mod state;
 mod steps;
+mod survivors;
 mod witness;
 
 use admission::Admissions;
 use bootstrap::Bootstrap;
-use bystanders::{Bystanders, LEARNER, Operation, Scene};
-use copies::{Beginning, Copies};
-use ferrite_proto::MemberId;
-use recovery::{Place, Recovery};
+use founders::Founders;
+use places::Places;
+use recoveries::Recoveries;
+use replacement::{OldMembers, Place};
 use search::{System, check};
 use state::{Model, Scenario};
+use survivors::Survivors;
 use witness::TwoMachines;
 
 const THREE: Scenario = Scenario {
@@ -50,6 +53,17 @@ const MANUAL: Scenario = Scenario {
     ..THREE
 };
 
+const THREE_FOUNDERS: founders::Scenario = founders::Scenario {
+    founders: 3,
+    careful: 3,
+    has_assumption: true,
+};
+const FIVE_FOUNDERS: founders::Scenario = founders::Scenario {
+    founders: 5,
+    careful: 1,
+    ..THREE_FOUNDERS
+};
+
 fn faults() -> usize {
     std::env::var("FERRITE_MODEL_FAULTS").map_or(1, |text| text.parse().expect("a number"))
 }
@@ -59,6 +73,19 @@ fn holds_for(name: &str, model: impl System, faults: usize) {
         Ok(states) => println!("{name}, {faults} faults: {states} states"),
         Err(trace) => panic!("{name}: {trace}"),
     }
+}
+
+/// Requires a counterexample with one fault, in which a member does this harm.
+fn finds_harm(model: impl System, harm: &str) {
+    let trace = check(model, 1).expect_err(harm);
+    println!("{trace}");
+    assert!(
+        trace
+            .split(", after")
+            .next()
+            .is_some_and(|it| it.contains(harm)),
+        "{trace}"
+    );
 }
 
 fn holds(scenario: Scenario) {
@@ -96,132 +123,92 @@ fn members_join_leave_and_replace_others_without_harm() {
     }
 }
 
+fn founders_hold(scenario: founders::Scenario, faults: usize) {
+    holds_for(&format!("{scenario:?}"), Founders::new(scenario), faults);
+}
+
 #[test]
-fn a_copy_of_a_disk_at_another_address_costs_no_write() {
-    for beginning in [
-        Beginning::ThreeVoters,
-        Beginning::AllHaveMoved,
-        Beginning::TwoVotersAndALearner,
+fn a_wiped_founder_of_three_costs_no_write() {
+    // Each fault multiplies the states by about thirty, and so do the careful founders that are not wiped.
+    founders_hold(THREE_FOUNDERS, 1);
+    let scenario = founders::Scenario {
+        careful: 1,
+        ..THREE_FOUNDERS
+    };
+    founders_hold(scenario, 2);
+}
+
+#[test]
+fn a_wiped_founder_of_five_costs_no_write() {
+    founders_hold(FIVE_FOUNDERS, 1);
+}
+
+#[test]
+fn a_quorum_of_empty_founders_needs_its_assumption() {
+    let scenario = founders::Scenario {
+        has_assumption: false,
+        ..THREE_FOUNDERS
+    };
+    finds_harm(Founders::new(scenario), "leader");
+}
+
+#[test]
+fn data_at_an_unlisted_address_never_votes() {
+    holds_for("places", Places::new(), (faults() + 1).min(3));
+}
+
+#[test]
+fn a_recovery_makes_one_cluster_and_asks_before_a_loss() {
+    for (unlisted, has_witness) in [(0, false), (3, false), (1, true)] {
+        let scene = recoveries::Scene {
+            unlisted,
+            has_witness,
+        };
+        holds_for(
+            &format!("{scene:?}"),
+            Recoveries::new(scene),
+            faults().min(2),
+        );
+    }
+}
+
+#[test]
+fn a_survivor_has_every_write_unless_its_recovery_warns() {
+    use survivors::Scene::*;
+    let most = faults().min(2);
+    for scene in [
+        Voters(3),
+        Witness,
+        Growth,
+        Shrinking,
+        Replacement,
+        Voters(5),
     ] {
-        holds_for(
-            &format!("{beginning:?}"),
-            Copies::new(beginning),
-            (faults() + 1).min(4),
-        );
+        let faults = most.saturating_sub(usize::from(scene == Voters(5)));
+        holds_for(&format!("{scene:?}"), Survivors::new(scene), faults);
     }
-}
-
-#[test]
-fn no_bystander_stops_a_cluster_or_changes_its_data() {
-    use Scene::*;
-    for (scene, voters) in [
-        (Rehearsal, 3),
-        (Clones, 3),
-        (UnseenClone, 3),
-        (Drill, 1),
-        (OtherToken, 3),
-        (Capture, 3),
-        (Drill, 3),
-    ] {
-        holds_for(
-            &format!("{scene:?} of {voters}"),
-            Bystanders::new(scene, voters),
-            faults().min(3),
-        );
-    }
-}
-
-#[test]
-fn a_copy_that_has_led_does_not_replace_its_original() {
-    holds_for(
-        "capture after an election",
-        Bystanders::after_election_of_copy(),
-        faults().min(2),
-    );
-}
-
-#[test]
-fn no_learner_leads_a_voter_to_the_copies() {
-    for scene in [Scene::Capture, Scene::Drill] {
-        holds_for(
-            &format!("{scene:?} with a learner"),
-            Bystanders::with_learner(scene, 3),
-            faults().min(3),
-        );
-    }
-}
-
-#[test]
-fn moves_during_a_change_of_the_membership_end_whole() {
-    let mut scenes = Vec::new();
-    for voters in 1..=3 {
-        // The first voter leads.
-        let removed = [LEARNER, MemberId(1), MemberId(2)]
-            .into_iter()
-            .filter(|id| voters > 1 || *id == LEARNER);
-        for operation in removed
-            .map(Operation::Removal)
-            .chain([Operation::Promotion])
-        {
-            scenes.extend(
-                (0..=voters + 1).map(|movers| (Scene::MoveDuring(operation, movers), voters)),
-            );
-        }
-    }
-    // The move itself stands for one fault.
-    let faults = faults().saturating_sub(1).min(1);
-    common::parallel(scenes, |(scene, voters)| {
-        holds_for(
-            &format!("{scene:?} of {voters}"),
-            Bystanders::with_learner(scene, voters),
-            faults,
-        )
-    });
-}
-
-#[test]
-fn real_moves_end_whole() {
-    for (movers, voters) in [(1, 1), (1, 2), (1, 3), (2, 3), (3, 3)] {
-        holds_for(
-            &format!("move of {movers} of {voters}"),
-            Bystanders::new(Scene::Move(movers), voters),
-            faults().min(3),
-        );
-    }
-    // Two voters stay here, which multiplies the states.
-    holds_for(
-        "move of 2 of 4",
-        Bystanders::new(Scene::Move(2), 4),
-        faults().saturating_sub(1).min(1),
-    );
 }
 
 #[cfg(feature = "mutations")]
 #[test]
-fn the_checker_finds_each_way_to_believe_a_bystander() {
-    for (bug, scene, voters) in [
-        ("bystander-announces-recovery", Scene::Rehearsal, 3),
-        ("copy-is-forgotten", Scene::Clones, 3),
-        ("token-is-ignored", Scene::OtherToken, 3),
-        ("quorum-joins-movers", Scene::UnseenClone, 3),
-        ("moves-are-not-compared", Scene::Capture, 3),
-        ("any-address-is-accepted", Scene::Capture, 3),
-        ("newest-is-believed", Scene::Drill, 3),
-        ("bystander-removes", Scene::Drill, 3),
-        ("agreement-is-not-awaited", Scene::Move(2), 4),
+fn the_checker_finds_each_way_to_trust_an_empty_disk_or_a_copy() {
+    use ferrite_injected_bugs::enable;
+    for (bug, scenario) in [
+        ("founder-is-careless", THREE_FOUNDERS),
+        ("floor-has-no-log", THREE_FOUNDERS),
+        ("founder-asks-a-quorum", FIVE_FOUNDERS),
     ] {
-        finds(bug, || Bystanders::new(scene, voters));
+        enable(Some(bug));
+        finds_harm(Founders::new(scenario), "leader");
     }
-    finds(
-        "written-move-is-dropped",
-        Bystanders::after_election_of_copy,
-    );
-    finds("listing-commits-nothing", || {
-        Bystanders::with_learner(Scene::MoveDuring(Operation::Removal(MemberId(2)), 3), 3)
-    });
-    finds("listing-leaves-its-move", || {
-        Bystanders::with_learner(Scene::MoveDuring(Operation::Promotion, 3), 3)
-    });
+    enable(Some("any-address-is-accepted"));
+    finds_harm(Places::new(), "runs at an address that is not listed");
+    enable(Some("recovery-without-promises"));
+    let scene = recoveries::Scene {
+        unlisted: 0,
+        has_witness: false,
+    };
+    finds_harm(Recoveries::new(scene), "loses a write without consent");
 }
 
 #[test]
@@ -231,7 +218,7 @@ fn old_members_stay_out_after_a_recovery_and_go_on_after_a_rehearsal() {
         (5, Place::Survivor),
         (3, Place::Rehearsal),
     ] {
-        let model = Recovery { voters, place };
+        let model = OldMembers { voters, place };
         holds_for(&format!("{model:?}"), model, faults() + 1);
     }
 }
@@ -284,7 +271,7 @@ fn the_checker_finds_each_injected_bug() {
         ("silent-is-empty", THREE),
         ("join-on-one-answer", LATE),
         ("any-caller-rejoins", THREE),
-        ("remove-before-catch-up", THREE),
+        ("remove-without-quorum", THREE),
         ("replacement-is-final", THREE),
         ("force-is-repeated", THREE),
     ] {
@@ -303,17 +290,10 @@ fn the_checker_finds_each_injected_bug() {
     finds("one-copy-never-ends", || TwoMachines { has_gate: false });
     finds("witness-removes-leader", || TwoMachines { has_gate: false });
     for bug in ["starter-trusts-leader", "thawed-leader-refutes"] {
-        finds(bug, || Recovery {
+        finds(bug, || OldMembers {
             voters: 3,
             place: Place::Survivor,
         });
     }
     finds("grow-to-two", || Admissions::new(1));
-    finds("mover-counts-at-once", || {
-        Copies::new(Beginning::ThreeVoters)
-    });
-    finds("old-address-counts", || Copies::new(Beginning::ThreeVoters));
-    finds("two-movers-ignore-third", || {
-        Copies::new(Beginning::TwoVotersAndALearner)
-    });
 }

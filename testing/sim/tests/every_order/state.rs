@@ -4,7 +4,6 @@ use ferrite_lifecycle::answer::{Answer, Answers, Program, Request, Role, Running
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::flags::Flags;
 use ferrite_lifecycle::history::{History, Introduction, Verdict, has_published, judge};
-use ferrite_lifecycle::rejoin::is_under_way;
 use ferrite_membership::Cluster;
 use ferrite_proto::{LogIndex, MemberId, Term};
 
@@ -214,7 +213,7 @@ impl Model {
             let votes = |disk: Disk| {
                 disk.log == *log && cluster.voters().any(|m| m.id == disk.identity.member_id)
             };
-            !is_under_way(cluster)
+            cluster.members.len() == self.scenario.members
                 && state
                     .machines
                     .iter()

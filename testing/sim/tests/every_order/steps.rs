@@ -385,12 +385,13 @@ impl Model {
             };
             let removes_voter =
                 matches!(change, Change::Remove(id, _) if cluster.voters().any(|m| m.id == id));
-            let copies = disks().filter(|disk| disk.log == own.log).count();
+            let is_current = |disk: &&Disk| {
+                disk.log == own.log && cluster.voters().any(|m| m.id == disk.identity.member_id)
+            };
             require(
-                !removes_voter
-                    || copies + usize::from(self.scenario.has_etcd) >= cluster.voters().count(),
+                !removes_voter || disks().filter(is_current).count() > cluster.voters().count() / 2,
                 at,
-                "removes a voter before its successor has the data",
+                "removes a voter while the current ones are no quorum",
             )?;
             changes.push(change);
         }

@@ -46,7 +46,7 @@ pub enum Place {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub struct Recovery {
+pub struct OldMembers {
     pub voters: usize,
     pub place: Place,
 }
@@ -61,7 +61,7 @@ fn cluster(id: ClusterId, machines: std::ops::Range<usize>) -> Cluster {
     Cluster::from_members(id, machines.map(member).collect::<Vec<_>>())
 }
 
-impl Recovery {
+impl OldMembers {
     fn answer(&self, state: &[Machine], at: usize) -> Answer {
         let mut joiner = Joiner {
             peer_urls: vec![at.to_string()],
@@ -109,7 +109,7 @@ impl Recovery {
     }
 }
 
-impl System for Recovery {
+impl System for OldMembers {
     type State = Vec<Machine>;
 
     fn first_state(&mut self) -> Vec<Machine> {
