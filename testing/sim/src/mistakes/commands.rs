@@ -23,8 +23,6 @@ const LOOK_TICKS: u64 = 40;
 const TRUST_TICKS: u64 = 10;
 /// Ticks from the first command of a recovery in which faults happen.
 const STRIKE_TICKS: u64 = 120;
-/// The revisions that a recovery skips.
-pub(super) const BUMP_REVISION: u64 = 1_000;
 
 /// What the operator knows of a recovery.
 #[derive(Default)]
@@ -145,7 +143,7 @@ impl Site {
             (self.recovering.participants).clone_from(&proposal.recovery.participants);
             let consent = Consent {
                 accepts_loss,
-                bump_revision: BUMP_REVISION,
+                bump_revision: restore::BUMP_REVISION,
             };
             match self.run_command(at, Command::Recover(proposal.recovery, consent), chance)? {
                 // The final logs differ from those that were shown.

@@ -20,8 +20,8 @@ use ferrite_wal::memfs::MemFs;
 use prost::Message as _;
 use tempfile::TempDir;
 
-use super::commands::BUMP_REVISION;
-
+/// The revisions that a recovery skips.
+pub(super) const BUMP_REVISION: u64 = 1_000;
 /// The directories of a member.
 pub(super) const PARTS: [&str; 3] = ["member", "member/snap", "member/wal"];
 
