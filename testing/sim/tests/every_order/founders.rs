@@ -434,6 +434,10 @@ impl Founders {
         next.founders[at].process = Some(process);
         next.founders[at].is_blind &= state.founders[other].log == 0;
         next.founders[other].has_answered |= 1 << at;
+        // Raft ends a campaign that the gate forbids.
+        if !self.may_lead(&next, at) {
+            next.step_down(at);
+        }
         next
     }
 
