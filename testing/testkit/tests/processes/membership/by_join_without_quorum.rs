@@ -93,7 +93,9 @@ async fn a_recovery_works_with_peer_certificates_and_separate_log_directories() 
     let directory = tempfile::tempdir().expect("a directory");
     let pki = Pki::new(directory.path(), "ca");
     let files = pki.issue("peer", &CertParams::hosts(&["127.0.0.1"]));
-    let mut builder = machines(3).encrypted_peers().extra_args(&[
+    // On a busy machine, handshakes can delay a learner for many short election timeouts.
+    let machines = Cluster::builder().members(3);
+    let mut builder = machines.encrypted_peers().extra_args(&[
         "--peer-cert-file",
         &files.cert,
         "--peer-key-file",
