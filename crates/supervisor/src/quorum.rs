@@ -126,7 +126,7 @@ impl VoterReachability {
         } else {
             tracing::warn!(
                 "members-not-reached" = ?self.lacking,
-                "no leader for {seconds}s: {reached} of {voters} members are reached, which is enough for an election"
+                "no leader for {seconds}s: {reached} of {voters} members are reached, which is a majority"
             );
         }
     }

@@ -265,10 +265,10 @@ impl Cluster {
         };
         let (members, _) = self.members(last_writer)?;
         let mut voters = Vec::new();
-        for at in 0..self.machines.len() {
+        for (at, machine) in self.machines.iter().enumerate() {
             let member = members
                 .iter()
-                .find(|it| it.peer_urls == [self.machines[at].peer_url()]);
+                .find(|it| it.peer_urls == [machine.peer_url()]);
             voters.extend(member.map(|it| Voter { at, id: it.id }));
         }
         let serves = |voter: &Voter| match has_data(&voter.at) {
