@@ -19,6 +19,11 @@ pub enum ForceRefusal {
         "--force-new-cluster: this data directory was restored as one of {0} members, and the flag would remove the others. Remove the flag, or restore with only this member in --initial-cluster"
     )]
     Restored(usize),
+    /// The member would remove the others, and then wait outside raft.
+    #[error(
+        "--force-new-cluster: this member has --join, and runs at an unlisted address or is promised to a recovery. Remove the flag, and use etcdutl recover"
+    )]
+    Outside,
 }
 
 /// Checks the answers of the other members before `own` executes `--force-new-cluster`.

@@ -1,7 +1,7 @@
 //! Keeps a wiped voter with static flags from voting acknowledged writes away.
 //!
 //! Its flags give it the ID that it had. If no member remembers that ID, it cannot be told from a founder that starts late. So every
-//! founder is careful until it has caught up.
+//! founder is careful until it has caught up. So is an empty member that was added as a voter.
 //!
 //! # Why this is safe
 //!

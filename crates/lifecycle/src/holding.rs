@@ -41,6 +41,9 @@ pub struct Log {
         skip_serializing_if = "BTreeSet::is_empty"
     )]
     pub applied_voters: BTreeSet<MemberId>,
+    /// Its member has run on with another disk, so this log says nothing about what that member has acknowledged.
+    #[serde(default, rename = "isCopy", skip_serializing_if = "std::ops::Not::not")]
+    pub is_copy: bool,
 }
 
 impl Log {
@@ -55,6 +58,7 @@ impl Log {
             end,
             voters,
             applied_voters,
+            is_copy: false,
         })
     }
 }

@@ -35,6 +35,9 @@ pub struct Record {
     pub owner: Option<Identity>,
     /// Where it is listed.
     pub standing: Standing,
+    /// At an unlisted address, it has seen its ID running elsewhere.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_copy: bool,
     /// The recovery for which it has left raft.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub promised: Option<Recovery>,

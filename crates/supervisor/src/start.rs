@@ -29,7 +29,7 @@ use ferrite_node::recovery::recover::{self, Recovered};
 use ferrite_node::recovery::witness::{self, RecoveredWitness};
 use ferrite_node::recovery::{directories, lost_log, restored_log};
 use ferrite_node::{Config, RemoteCluster, StartError, hex};
-use ferrite_proto::MemberId;
+use ferrite_proto::{MemberId, Term};
 
 use self::force::force_of;
 use super::questions::Denial;
@@ -137,12 +137,16 @@ impl Start<'_> {
         }
         // With `--auto-rejoin`, a late founder begins with an empty log.
         let is_listed = |it: Flags| it.is_new && it.listed.member(own.member_id).is_some();
+        // A member that `member add` has named gets the same ID again too. `--auto-rejoin` has asked a quorum about that ID.
+        let is_added = place.log_end.0 == Term::ZERO && !self.config.maintenance.auto_rejoin;
         let beginning = Beginning {
             place: &place,
             is_new,
             is_founder: !joins
                 && !own.history.is_restored()
-                && (history.is_untouched() || flags_of(self.config).is_ok_and(is_listed)),
+                && (history.is_untouched()
+                    || is_added
+                    || flags_of(self.config).is_ok_and(is_listed)),
             is_forced: history.is_forced(),
             record: self.read_record(Some(own))?,
             now: self.members.now(),
@@ -379,16 +383,18 @@ impl Start<'_> {
             }
             StartAction::Bootstrap(step) => self.bootstrap(step),
             StartAction::Run => Ok(Attempt::Negotiated),
-            StartAction::Store => Ok(self.store_promise()),
+            StartAction::Store => Ok(self.store_record()),
             StartAction::Recover(consent) => Ok(Attempt::Recovers(consent)),
             StartAction::Wait(reason) => Ok(Attempt::Waits(reason.wait())),
         }
     }
 
-    fn store_promise(&self) -> Attempt {
+    fn store_record(&self) -> Attempt {
         match self.supervisor.write_record(self.disk) {
             Ok(record) => {
-                tracing::warn!("this member leaves its cluster for etcdutl recover");
+                if record.promised.is_some() {
+                    tracing::warn!("this member leaves its cluster for etcdutl recover");
+                }
                 self.supervisor.tell(|it| it.found_record(*record, None));
                 Attempt::Negotiated
             }

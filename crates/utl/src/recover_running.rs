@@ -144,6 +144,9 @@ pub fn run(dirs: &Directories, values: &ParsedFlags, form: OutputFormat) -> Resu
             Ended::Recovered(id) => {
                 let others = match proposal.recovery.participants.len() {
                     1 => "",
+                    2 => {
+                        " The other process enters it by itself. It votes once a third one has come, or after etcdctl cluster resize 2."
+                    }
                     _ => " The other processes enter it by themselves.",
                 };
                 let text = format!(
@@ -186,7 +189,7 @@ fn follow(data_dir: &Path, command: &Command, timeout: Duration) -> Result<Ended
         },
     );
     Err(Failure {
-        hint: Some("Run this command again to continue. If a process cannot return, stop the member with the newest log, and run the command on its directory.".into()),
+        hint: Some("Run this command again to continue. If a process cannot return, stop the member with the newest log, and run the command on its directory. If its address has changed, add --initial-advertise-peer-urls.".into()),
         ..failure
     })
 }

@@ -27,6 +27,7 @@ fn holding(data: &Data) -> Holding {
             end: (Term(1), data.cluster.log_end),
             voters: data.cluster.voters.values().copied().collect(),
             applied_voters: Default::default(),
+            is_copy: false,
         }),
         promise: None,
         consent: None,

@@ -9,8 +9,8 @@
 //! 2. **The survivor has every acknowledged write if a majority of its log's voters has promised**, both of those that it has applied
 //!    and of those after its last entry. A voter that does not know of a commit counts by an earlier membership. The first entry that
 //!    was committed beyond that log was committed by a membership which differs from one of the two by at most one voter. So one of
-//!    those that have promised would have a newer log. A witness counts if it is not ahead. A copy of a disk cannot be told from the
-//!    latest one.
+//!    those that have promised would have a newer log. A witness counts if it is not ahead. A copy of a disk does not count if it has seen
+//!    its member running. Any other copy cannot be told from the latest disk.
 //! 3. **The old cluster commits nothing more** in that case, because its remaining voters are no quorum.
 //! 4. **Nothing happens without the operator.** A process promises, and the survivor acts, only while the command runs, and while
 //!    no process of the cluster has a leader.
@@ -114,7 +114,7 @@ impl Proposal {
             .filter(|(it, _)| !it.is_witness)
             .max_by_key(|(it, log)| (log.end, log.voters.contains(&it.id), Reverse(&it.peer_urls)))
             .ok_or(Refusal::NoLog)?;
-        let has_promised = |id: &&MemberId| logs().any(|(it, _)| it.id == **id);
+        let has_promised = |id: &&MemberId| logs().any(|(it, log)| it.id == **id && !log.is_copy);
         let minority = |voters: &BTreeSet<MemberId>| {
             let (promised, voters) = (voters.iter().filter(has_promised).count(), voters.len());
             (voters > 0 && promised <= voters / 2).then_some(Loss::Minority(promised, voters))

@@ -52,7 +52,10 @@ impl Machine {
         Holding {
             identity,
             // Such a log may have parted from that of its cluster, and have later terms.
-            log: log.filter(|_| !self.record.is_outgrown),
+            log: (log.filter(|_| !self.record.is_outgrown)).map(|log| Log {
+                is_copy: self.record.is_copy,
+                ..log
+            }),
             promise,
             consent,
             failure: self.start.failure.clone(),

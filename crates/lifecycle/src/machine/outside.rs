@@ -2,7 +2,7 @@
 
 use super::starting::{StartAction, Survey};
 use super::state::{Machine, Phase};
-use crate::answer::Answers;
+use crate::answer::{Answers, Running};
 use crate::directory::Identity;
 use crate::join::newcomer;
 use crate::join::place::{News, Place, of_cluster};
@@ -97,6 +97,11 @@ impl Machine {
         let is_recovered = answers
             .values()
             .any(|it| it.is_recovered_from(own.cluster_id));
+        let is_original = |it: &Running| it.role().is_some_and(|role| role.id == own.member_id);
+        if !self.stored.is_copy && of_cluster(own, &answers).any(|it| is_original(it.1)) {
+            self.record.is_copy = true;
+            return Some(StartAction::Store);
+        }
         Some(match place.news(own_urls, &answers) {
             News::Updated => {
                 (self.start.updated, self.start.place) = (Some(own), None);

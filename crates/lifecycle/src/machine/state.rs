@@ -49,6 +49,8 @@ pub(super) struct StartState {
     pub(super) failure: Option<String>,
     /// An answer has shown that its cluster has had a leader.
     pub(super) is_late: bool,
+    /// The answers list it as a learner, whose acknowledgements count for nothing.
+    pub(super) is_learner: bool,
     /// The end of an operator's order to bootstrap.
     pub(super) ordered_until: Option<Duration>,
     /// The URL of a member with data, because of which that order is refused.

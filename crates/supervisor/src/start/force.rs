@@ -8,7 +8,7 @@ use ferrite_datadir::history_file::read_identity;
 use ferrite_datadir::metadata::DatabaseMetadata;
 use ferrite_lifecycle::directory::Force;
 use ferrite_lifecycle::force::{ForceRefusal, check_force};
-use ferrite_lifecycle::succession::urls_of;
+use ferrite_lifecycle::succession::{same_urls, urls_of};
 use ferrite_membership::ClusterId;
 use ferrite_node::recovery::error::io;
 use ferrite_node::recovery::recover;
@@ -42,6 +42,14 @@ impl Start<'_> {
         let Some(own) = recorded.or_else(identity) else {
             return Ok(());
         };
+        if config.join.is_some() {
+            let record = self.read_record(Some(own))?;
+            let entry = cluster.member(own.member_id);
+            let is_unlisted = entry.is_some_and(|it| !same_urls(&it.peer_urls, &config.peer_urls));
+            if is_unlisted || record.promised.is_some() {
+                return Err(refused(ForceRefusal::Outside));
+            }
+        }
         let others = cluster.members.values().filter(|it| it.id != own.member_id);
         let mut urls = urls_of(others);
         // The database may lack the last changes.

@@ -8,6 +8,7 @@ use ferrite_testkit::{
 use super::etcdutl;
 use super::histories::{ANOTHER_HISTORY, waits_for};
 use super::rejoin::wipe;
+use crate::membership::by_join::order;
 use crate::migration::outdated_members::recover;
 use crate::{beside_others, get, put};
 
@@ -284,4 +285,45 @@ async fn a_wiped_member_that_lists_only_itself_serves_no_empty_store() {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_wiped_member_that_lists_only_itself_serves_no_empty_store_beside_etcd() {
     a_wiped_first_member_never_serves(Etcd).await;
+}
+
+#[tokio::test]
+async fn a_wiped_voter_that_was_added_elects_no_member_that_has_never_seen_it() {
+    let _shared = beside_others().await;
+    let cluster = founders(&[Ferrite; 3]).start().await;
+    let [leader, other, added] = [0, 1, 2].map(|index| cluster.member(index));
+    cluster.move_leader(0).await;
+    let client = cluster.client(0);
+    let listed = calls::members(&client).await;
+    let old = listed.iter().find(|it| it.peer_urls == [added.peer_url()]);
+    let old_id = format!("{:x}", old.expect("the third member").id);
+    wipe(added);
+    let add = format!(
+        "member add {} --peer-urls={}",
+        added.name(),
+        added.peer_url()
+    );
+    order(&cluster, 0, &format!("member remove {old_id}")).await;
+    order(&cluster, 0, &add).await;
+    wait_until("the other member lists the new one", async || {
+        calls::members(&cluster.client(1)).await.len() == 3
+    })
+    .await;
+    other.kill9();
+
+    let existing = ["--initial-cluster-state=existing"];
+    added.start_as_with(Ferrite, &existing);
+    waits_for_voter(added, other).await;
+    trust(added).await;
+    write_all(&cluster).await;
+    leader.kill9();
+    wipe(added);
+
+    other.start();
+    campaigns_in_vain(other).await;
+    added.start_as_with(Ferrite, &existing);
+    waits_for_voter(added, leader).await;
+    campaigns_in_vain(other).await;
+    leader.start();
+    has_all_writes(&cluster, 1).await;
 }

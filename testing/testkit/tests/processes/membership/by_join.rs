@@ -66,7 +66,7 @@ pub(super) async fn etcdctl(cluster: &Cluster, at: usize, command: &str) -> Outc
 }
 
 /// Gives an order, again if an election or a slow member is in its way.
-pub(super) async fn order(cluster: &Cluster, at: usize, command: &str) {
+pub(crate) async fn order(cluster: &Cluster, at: usize, command: &str) {
     wait_until(command, async || {
         etcdctl(cluster, at, command).await.code() == Some(0)
     })

@@ -198,7 +198,8 @@ async fn a_drill_beside_production_needs_its_own_token_and_leaves_production_alo
 
     start_elsewhere(&cluster, [3, 4, 5], &["--initial-cluster-token=drill"]);
     survey(&cluster, 3, 3).await;
-    utl_succeeds(&cluster, 3, "recover").await;
+    // The copies have seen production, and know that they are outdated.
+    utl_succeeds(&cluster, 3, "recover --yes").await;
     vote(&cluster, &[3, 4, 5]).await;
     put_until_accepted(&cluster.client(3), "drill").await;
     serve(&cluster, &[3, 4, 5], "copied", "production").await;
@@ -327,4 +328,36 @@ async fn a_witness_that_is_ahead_makes_the_command_ask() {
     vote_with_witness(&cluster).await;
     put_until_accepted(&cluster.client(0), "after").await;
     assert_eq!(calls::get(&cluster.client(0), "lost").await, None);
+}
+
+#[tokio::test]
+async fn a_copy_that_has_seen_its_member_does_not_count_for_the_majority() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(6)).await;
+    copy_voters(&cluster);
+    start(&cluster, &[0, 1, 2], &[]);
+    vote(&cluster, &[0, 1, 2]).await;
+    start(&cluster, &[4], &[]);
+    says(&cluster, 4, "admits 3 voters").await;
+    stop_with_the_first_behind(&cluster).await;
+    kill(&cluster, &[4]);
+
+    start(&cluster, &[0, 4], &[]);
+    let report = survey(&cluster, 0, 2).await;
+    assert_eq!(report["loss"], "only 1 of the 3 voters take part");
+    utl_is_refused(&cluster, 0, "recover", "add --yes").await;
+}
+
+#[tokio::test]
+async fn force_new_cluster_is_refused_at_an_unlisted_address() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(3)).await;
+    cluster.member(0).terminate().await;
+    kill(&cluster, &[1, 2]);
+    let member = cluster.member(0);
+    let before = DirSnapshot::of(member.data_dir());
+    start_at(&cluster, 0, &new_url(), &["--force-new-cluster"]);
+    assert_eq!(member.exit(WAIT_TIMEOUT).await.code(), Some(1));
+    assert!(member.log_contains("runs at an unlisted address or is promised"));
+    assert_eq!(DirSnapshot::of(member.data_dir()), before);
 }
