@@ -260,6 +260,8 @@ pub struct Role {
     pub token: Option<u64>,
     /// The bytes of a database that it has received so far.
     pub received: Option<u64>,
+    /// Its log had no entry at its start. Any other member states the term 0 only until raft has reported its state.
+    pub began_empty: bool,
 }
 
 /// The part of a [`Cluster`] that a statement carries.

@@ -1,7 +1,8 @@
 //! Keeps a wiped voter with static flags from voting acknowledged writes away.
 //!
 //! Its flags give it the ID that it had. If no member remembers that ID, it cannot be told from a founder that starts late. So every
-//! founder is careful until it has caught up. So is an empty member that was added as a voter.
+//! founder is careful until it has caught up. So is an empty member that `member add` has named, because an answer that lists it
+//! as a learner may be from before its promotion.
 //!
 //! # Why this is safe
 //!
@@ -141,7 +142,8 @@ impl RollCall {
                 self.settled.extend(listed.map(|it| it.id));
             }
             // Raft has not reported its state yet.
-            Some(role) if role.term == Term::ZERO || role.log_end.1 < role.applied => {}
+            Some(role) if role.term == Term::ZERO && !role.began_empty => {}
+            Some(role) if role.log_end.1 < role.applied => {}
             Some(role) => {
                 self.settled.insert(role.id);
                 self.floor.term = self.floor.term.max(role.term);

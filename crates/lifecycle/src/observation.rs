@@ -74,6 +74,7 @@ impl Observation {
             acknowledged: self.matched.iter().filter_map(has_entries).collect(),
             token,
             received: Some(self.received),
+            began_empty: false,
         }
     }
 

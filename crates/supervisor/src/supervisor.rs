@@ -67,7 +67,7 @@ pub(crate) struct Signals {
 impl Supervisor {
     /// Begins a process. `random` must differ at each start, also between copies of a machine.
     pub fn new(config: &Config, random: u64) -> Supervisor {
-        let flags = flags_of(config).ok().filter(|it| it.auto_rejoin);
+        let flags = flags_of(config).ok();
         let settings = Settings {
             name: config.name.clone(),
             peer_urls: config.peer_urls.clone(),

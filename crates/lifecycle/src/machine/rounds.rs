@@ -201,6 +201,12 @@ impl Machine {
         );
         search.add(listed.clone(), Scope::Member(id));
         search.add(self.trusted_url(), Scope::Cluster(id));
+        if self.run.care.is_some() {
+            search.add(
+                self.run.roll.missing().flatten().cloned(),
+                Scope::Cluster(id),
+            );
+        }
         if listed.is_empty() {
             search.add(self.settings.listed_urls.clone(), Scope::Cluster(id));
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_membership::Cluster;
+use ferrite_proto::LogIndex;
 
 use super::state::{Machine, Phase};
 use crate::answer::{Answer, Answers, Plan, Request, Starting};
@@ -19,7 +20,7 @@ use crate::join::{bootstrap, newcomer};
 use crate::reason::Reason;
 use crate::record::Record;
 use crate::start::{self, Directory, LISTEN_TIME, Step};
-use crate::succession::{Entries, urls_of};
+use crate::succession::urls_of;
 use crate::wait::Wait;
 
 /// An order to bootstrap ends this long after its last request, so that it cannot act when its operator has gone.
@@ -276,8 +277,6 @@ impl Machine {
         let members = answers.values().filter_map(Answer::running);
         self.start.is_late |=
             (members.filter(|it| it.cluster.id == survey.flags.listed.id)).any(shows_leader);
-        self.start.is_learner = matches!(&step, Step::FollowFlags(Some(cluster))
-            if Entries::at(cluster, survey.flags.own_urls()).holder.is_some_and(|it| it.is_learner));
         if !matches!(step, Step::Rejoin { .. }) {
             self.requesting(None);
         }
@@ -355,6 +354,7 @@ impl Machine {
             false => record.owned_by(own),
         };
         self.record.is_copy = false;
+        self.run.began_empty = place.log_end.1 == LogIndex::ZERO;
         (self.run.is_restart, self.run.logged) = (!beginning.is_new, place.newest.member_ids());
         Arc::make_mut(&mut self.gate).is_forced = beginning.is_forced;
         let is_sole = is_sole_voter(&place.newest, own.member_id);
@@ -362,8 +362,7 @@ impl Machine {
             true => Care::Late,
             false => Care::First,
         };
-        let is_careful = beginning.is_founder && !self.start.is_learner;
-        self.run.care = (self.record.care.or(is_careful.then_some(first)))
+        self.run.care = (self.record.care.or(beginning.is_founder.then_some(first)))
             .filter(|it| !is_sole && !it.is_over(place.log_end));
         // A restart must not forget the leader that the start has heard of.
         self.record.care = (self.record.care).or(self.run.care.filter(|it| *it != Care::First));

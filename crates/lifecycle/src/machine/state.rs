@@ -10,7 +10,7 @@ use ferrite_proto::{LogIndex, MemberId};
 
 use super::contacts::Contacts;
 use super::event::{Call, Outsider, Settings, View};
-use crate::answer::{Answers, Joiner, Plan, Program, Running, Starting};
+use crate::answer::{Answers, Joiner, Plan, Program, Role, Running, Starting};
 use crate::command::{Command, Reply};
 use crate::directory::Identity;
 use crate::founder::{Care, RollCall};
@@ -49,8 +49,6 @@ pub(super) struct StartState {
     pub(super) failure: Option<String>,
     /// An answer has shown that its cluster has had a leader.
     pub(super) is_late: bool,
-    /// The answers list it as a learner, whose acknowledgements count for nothing.
-    pub(super) is_learner: bool,
     /// The end of an operator's order to bootstrap.
     pub(super) ordered_until: Option<Duration>,
     /// The URL of a member with data, because of which that order is refused.
@@ -68,6 +66,8 @@ pub(super) struct StartState {
 pub(super) struct RunState {
     /// It had a log before this start.
     pub(super) is_restart: bool,
+    /// Its log had no entry at this start.
+    pub(super) began_empty: bool,
     /// Until this time it listens for members that know it newer.
     pub(super) listens_until: Option<Duration>,
     /// The membership, the connected members and the leader at the last tick.
@@ -299,7 +299,10 @@ impl Machine {
             cluster: Cluster::clone(&seen.cluster),
             history: seen.identity.history,
             is_untouched: seen.is_untouched && seen.log_end.1 <= seen.applied.1,
-            program: Program::Ferrite(seen.role(self.settings.token)),
+            program: Program::Ferrite(Role {
+                began_empty: self.run.began_empty,
+                ..seen.role(self.settings.token)
+            }),
             joiner,
         }
     }

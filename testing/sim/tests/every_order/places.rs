@@ -97,7 +97,12 @@ impl Places {
         let answers: Answers = processes[1..].iter().map(|it| self.answer(*it)).collect();
         let flags = Flags::of_joiner("m0", &urls(address));
         let directory = Directory::Used(Some(place.identity));
-        match member::survey(&mut machine, &flags, directory, answers) {
+        let mut action = member::survey(&mut machine, &flags, directory, answers.clone());
+        if matches!(action, StartAction::Store) {
+            machine.found_record(machine.record().clone(), None);
+            action = member::survey(&mut machine, &flags, directory, answers);
+        }
+        match action {
             StartAction::Run if !member::stays_outside(&mut machine, &place, Record::default()) => {
                 Ok(Outcome::Runs)
             }

@@ -287,32 +287,45 @@ async fn a_wiped_member_that_lists_only_itself_serves_no_empty_store_beside_etcd
     a_wiped_first_member_never_serves(Etcd).await;
 }
 
+/// Wipes and removes a member, and adds a new one at its peer URL. Returns the new ID once the member `informed` lists it.
+async fn add_again(cluster: &Cluster, index: usize, flags: &str, informed: usize) -> String {
+    let added = cluster.member(index);
+    let id_at = async |at: usize| {
+        let listed = calls::members(&cluster.client(at)).await;
+        let entry = listed.iter().find(|it| it.peer_urls == [added.peer_url()]);
+        entry.map(|it| format!("{:x}", it.id))
+    };
+    let old_id = id_at(0).await.expect("a member");
+    wipe(added);
+    order(cluster, 0, &format!("member remove {old_id}")).await;
+    let (name, url) = (added.name(), added.peer_url());
+    order(
+        cluster,
+        0,
+        &format!("member add {name} --peer-urls={url}{flags}"),
+    )
+    .await;
+    let id = id_at(0).await.expect("the new member");
+    wait_until("the new member is known", async || {
+        id_at(informed).await.as_ref() == Some(&id)
+    })
+    .await;
+    id
+}
+
+fn start_existing(member: &Member) {
+    member.start_as_with(Ferrite, &["--initial-cluster-state=existing"]);
+}
+
 #[tokio::test]
 async fn a_wiped_voter_that_was_added_elects_no_member_that_has_never_seen_it() {
     let _shared = beside_others().await;
     let cluster = founders(&[Ferrite; 3]).start().await;
     let [leader, other, added] = [0, 1, 2].map(|index| cluster.member(index));
     cluster.move_leader(0).await;
-    let client = cluster.client(0);
-    let listed = calls::members(&client).await;
-    let old = listed.iter().find(|it| it.peer_urls == [added.peer_url()]);
-    let old_id = format!("{:x}", old.expect("the third member").id);
-    wipe(added);
-    let add = format!(
-        "member add {} --peer-urls={}",
-        added.name(),
-        added.peer_url()
-    );
-    order(&cluster, 0, &format!("member remove {old_id}")).await;
-    order(&cluster, 0, &add).await;
-    wait_until("the other member lists the new one", async || {
-        calls::members(&cluster.client(1)).await.len() == 3
-    })
-    .await;
+    add_again(&cluster, 2, "", 1).await;
     other.kill9();
-
-    let existing = ["--initial-cluster-state=existing"];
-    added.start_as_with(Ferrite, &existing);
+    start_existing(added);
     waits_for_voter(added, other).await;
     trust(added).await;
     write_all(&cluster).await;
@@ -321,9 +334,49 @@ async fn a_wiped_voter_that_was_added_elects_no_member_that_has_never_seen_it() 
 
     other.start();
     campaigns_in_vain(other).await;
-    added.start_as_with(Ferrite, &existing);
+    start_existing(added);
     waits_for_voter(added, leader).await;
     campaigns_in_vain(other).await;
     leader.start();
     has_all_writes(&cluster, 1).await;
+    has_all_writes(&cluster, 2).await;
+}
+
+#[tokio::test]
+async fn a_learner_waits_for_every_voter_also_after_a_restart() {
+    let _shared = beside_others().await;
+    let cluster = founders(&[Ferrite; 4]).start().await;
+    let [other, learner] = [1, 3].map(|index| cluster.member(index));
+    cluster.move_leader(0).await;
+    let id = add_again(&cluster, 3, " --learner", 2).await;
+    // Only this voter might know that the learner was promoted, and has acknowledged writes.
+    other.kill9();
+    for _start in 0..2 {
+        start_existing(learner);
+        waits_for_voter(learner, other).await;
+        learner.kill9();
+    }
+    start_existing(learner);
+    other.start();
+    order(&cluster, 0, &format!("member promote {id}")).await;
+    put_until_accepted(&cluster.client(3), "key").await;
+}
+
+#[tokio::test]
+async fn two_added_voters_do_not_wait_for_each_other() {
+    let _shared = beside_others().await;
+    let cluster = founders(&[Ferrite; 5])
+        .extra_args(&["--strict-reconfig-check=false"])
+        .start()
+        .await;
+    cluster.move_leader(0).await;
+    for index in [3, 4] {
+        add_again(&cluster, index, "", 1).await;
+    }
+    start_existing(cluster.member(3));
+    waits_for_voter(cluster.member(3), cluster.member(4)).await;
+    start_existing(cluster.member(4));
+    for index in [3, 4] {
+        put_until_accepted(&cluster.client(index), "key").await;
+    }
 }
