@@ -595,14 +595,22 @@ impl Cluster {
     pub async fn hash_kv_all(&self, revision: i64) -> u32 {
         let newest = self.wait_healthy().await;
         let revision = if revision == 0 { newest } else { revision };
-        let mut hashes = Vec::new();
-        for member in self.members.iter().filter(|member| member.serving()) {
-            let response = crate::calls::try_hash_kv(&self.client(member.index), revision).await;
-            let response = response
-                .unwrap_or_else(|status| panic!("HashKV of member {}: {status}", member.index))
-                .into_inner();
-            hashes.push((member.index, member.kind(), response.hash));
-        }
+        // A hash covers the revisions since the last compaction, and an automatic one may come between two calls.
+        let hashes = eventually("the hashes are comparable", WAIT_TIMEOUT, async || {
+            let (mut hashes, mut compactions) = (Vec::new(), Vec::new());
+            for member in self.members.iter().filter(|member| member.serving()) {
+                let response =
+                    crate::calls::try_hash_kv(&self.client(member.index), revision).await;
+                let response = response
+                    .unwrap_or_else(|status| panic!("HashKV of member {}: {status}", member.index))
+                    .into_inner();
+                hashes.push((member.index, member.kind(), response.hash));
+                compactions.push(response.compact_revision);
+            }
+            let is_comparable = compactions.iter().min() == compactions.iter().max();
+            (is_comparable || hashes.iter().all(|it| it.2 == hashes[0].2)).then_some(hashes)
+        })
+        .await;
         // A repair would hide the difference.
         let repaired = (self.members.iter()).find(|it| it.log_contains(crate::DATA_DIFFERS));
         assert_eq!(repaired.map(Member::index), None, "a member has differed");

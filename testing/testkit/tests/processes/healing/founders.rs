@@ -63,7 +63,7 @@ async fn waits_for_voter(founder: &Member, voter: &Member) {
 }
 
 /// Waits until a founder names `etcdutl trust`, and gives that command.
-pub(super) async fn trust(founder: &Member) {
+pub(crate) async fn trust(founder: &Member) {
     waits_for(founder, "run etcdutl trust").await;
     let outcome = etcdutl(
         &["trust", "--timeout=30s", "--data-dir"],

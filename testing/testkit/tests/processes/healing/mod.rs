@@ -2,7 +2,7 @@
 
 mod flips;
 mod forced;
-mod founders;
+pub(crate) mod founders;
 mod histories;
 mod index_file;
 mod mistakes;

@@ -9,6 +9,7 @@ use ferrite_testkit::{
 };
 
 use crate::durability::failpoints;
+use crate::healing::founders::trust;
 use crate::maintenance::slow_disks::save_snapshot;
 use crate::{STABLE_ELECTION_MS, beside_others, put};
 
@@ -133,6 +134,7 @@ async fn a_queued_addition_of_a_learner_does_not_undo_its_promotion_in_a_snapsho
     // The lagging member would tell the learner that it is not a member.
     cluster.refuse_peer_connections(1);
     learner.start_once_with(&["--initial-cluster-state=existing".into()]);
+    trust(learner).await;
     learner.ready(WAIT_TIMEOUT).await;
     cluster.partition(&[1]).await;
     wait_until("the learner is promoted", async || {

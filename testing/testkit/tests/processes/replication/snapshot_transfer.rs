@@ -92,8 +92,10 @@ async fn a_leader_whose_commit_hangs_hands_over_for_a_member_that_the_quorum_nee
     failpoints::set(&failpoints, "beforeCommit", r#"sleep("10m")"#);
     let new = cluster.member((leader + 1) % 4);
     replace_by_empty(&cluster, new, (leader + 2) % 4).await;
-    cluster.member((leader + 3) % 4).kill9();
     new.start_once_with(&["--initial-cluster-state=existing".to_owned()]);
+    // It follows a leader only after all voters have answered.
+    new.await_log("elected leader").await;
+    cluster.member((leader + 3) % 4).kill9();
     new.ready(WAIT_TIMEOUT * 2).await;
     assert!(get(&cluster.client(new.index()), "k0").await.is_some());
 }
