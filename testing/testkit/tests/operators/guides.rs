@@ -15,7 +15,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{Ports, etcd35, launch};
+use ferrite_testkit::{CertParams, Pki, Ports, etcd35, launch};
 
 use crate::programs;
 
@@ -225,6 +225,7 @@ impl Desk {
                 include_str!("machines/systemctl"),
             ),
             (&machine_bin, "apt-get", include_str!("machines/apt-get")),
+            (&machine_bin, "install", include_str!("machines/install")),
             (&machine_bin, "chown", include_str!("machines/nothing")),
         ] {
             let path = folder.join(name);
@@ -429,11 +430,7 @@ fn guide(name: &str) -> Vec<Block> {
 
 /// Panics unless the programs that the guides need are installed.
 fn require_tools() {
-    for (program, word) in [
-        ("bash", "--version"),
-        ("openssl", "version"),
-        ("curl", "--version"),
-    ] {
+    for (program, word) in [("bash", "--version"), ("curl", "--version")] {
         let answer = Command::new(program)
             .arg(word)
             .stdout(Stdio::null())
@@ -446,17 +443,34 @@ fn require_tools() {
 }
 
 #[test]
-#[ignore = "needs openssl, curl"]
+#[ignore = "needs curl"]
 fn the_commands_of_the_operations_guide_work() {
     require_tools();
     let mut desk = Desk::new();
     for block in guide("start/operations.md") {
         desk.follow(&block);
     }
+    for copy in ["desk", "machines/m4/etc/etcd"] {
+        let file = std::fs::metadata(desk.dir.path().join(copy).join("cluster.secret"));
+        let mode = file.expect("the secret").permissions().mode();
+        assert_eq!(mode & 0o077, 0, "other users can read the secret in {copy}");
+    }
 }
 
 #[test]
-#[ignore = "needs openssl, curl"]
+fn the_example_in_the_package_has_the_settings_of_the_guide() {
+    let blocks = guide("start/operations.md");
+    let in_guide: Vec<String> = (blocks.iter().flat_map(|block| block.commands.lines()))
+        .filter(|line| line.starts_with("ETCD_"))
+        .map(|line| format!("#{}", line.replace("$1", "1")))
+        .collect();
+    let example = include_str!("../../../../deploy/debian/etcd.default").lines();
+    let in_example: Vec<&str> = example.filter(|line| line.starts_with("#ETCD_")).collect();
+    assert_eq!(in_example, in_guide);
+}
+
+#[test]
+#[ignore = "needs curl"]
 fn the_commands_for_static_flags_work() {
     require_tools();
     let mut desk = Desk::new();
@@ -488,7 +502,7 @@ fn no_section_of_these_guides_has_commands_that_are_not_run() {
 
 /// Runs every section in order, on the cluster of the other guide.
 #[test]
-#[ignore = "needs openssl, curl"]
+#[ignore = "needs curl"]
 fn the_commands_of_the_disaster_recovery_guide_work() {
     require_tools();
     let mut desk = Desk::new();
@@ -501,7 +515,7 @@ fn the_commands_of_the_disaster_recovery_guide_work() {
     }
     // A reader in an emergency has nothing of the shell that set the cluster up.
     desk.follow(&Block {
-        commands: "rm env.sh; unset -f $(compgen -A function); unset ETCDCTL_{API,ENDPOINTS,CACERT,CERT,KEY}\n".to_owned(),
+        commands: "rm env.sh; unset -f $(compgen -A function); unset ETCDCTL_{ENDPOINTS,CLUSTER_SECRET_FILE}\n".to_owned(),
         ..Block::default()
     });
     for block in guide("recover/disaster-recovery.md") {
@@ -509,32 +523,26 @@ fn the_commands_of_the_disaster_recovery_guide_work() {
     }
 }
 
-/// Uses the cluster of the other guide, with members of etcd 3.5.
+/// Begins with members of etcd 3.5, and certificates of their own CA.
 #[test]
-#[ignore = "needs ETCD_35_DIR, openssl, curl"]
+#[ignore = "needs ETCD_35_DIR, curl"]
 fn the_commands_of_the_upgrade_guide_work() {
     require_tools();
     assert!(etcd35().join("etcd").is_file());
     let mut desk = Desk::new();
-    let founding = guide("start/operations.md");
-    let (before, rest) = founding.split_at(1);
-    desk.follow(&before[0]);
+    let dir = desk.dir.path().join("desk/pki");
+    std::fs::create_dir(&dir).expect("a directory");
+    let pki = Pki::new(&dir, "ca");
+    std::fs::copy(pki.ca(), dir.join("ca.crt")).expect("a file");
+    let _ = pki.issue("root", &CertParams::common_name("root"));
+    for n in 1..=3 {
+        let hosts = CertParams::hosts(&[&format!("127.0.0.{n}"), "127.0.0.1"]);
+        let _ = pki.issue(&format!("m{n}"), &hosts.named("etcd-member"));
+    }
     desk.follow(&Block {
-        commands: "for m in m1 m2 m3; do ssh $m apt-get install etcd-server; done\n".to_owned(),
+        commands: include_str!("machines/etcd-cluster").to_owned(),
         ..Block::default()
     });
-    for block in rest
-        .iter()
-        .take_while(|block| !block.section.starts_with("4."))
-    {
-        desk.follow(block);
-    }
-    for block in guide("start/static-flags.md")
-        .iter()
-        .take_while(|block| block.section == "First start")
-    {
-        desk.follow(block);
-    }
     for block in guide("start/takeover.md") {
         desk.follow(&block);
     }
