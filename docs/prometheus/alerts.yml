@@ -247,16 +247,29 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the files it may open"
-  - name: etcd-outside
-    rules:
+      # A proxy reports its certificates too, in a job of its own. Members that run etcd need the blackbox exporter.
       - alert: EtcdCertificateEndsSoon
-        expr: probe_ssl_earliest_cert_expiry{job=~".*certificates.*"} - time() < 14 * 86400
+        expr: |
+          (ferrite_certificate_expiry_timestamp_seconds or probe_ssl_earliest_cert_expiry{job=~".*certificates.*"})
+            - time() < 14 * 86400
         for: 1h
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }}: the certificate is good for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }}: {{ or $labels.file \"the certificate\" }} is good for {{ $value | humanizeDuration }}"
           description: "Copy a new one over it: no restart is needed. See run/tls.md, \"Renew a certificate\"."
+      - alert: EtcdCertificateEndsNow
+        expr: |
+          (ferrite_certificate_expiry_timestamp_seconds or probe_ssl_earliest_cert_expiry{job=~".*certificates.*"})
+            - time() < 2 * 86400
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }}: {{ or $labels.file \"the certificate\" }} ends within two days, or has ended"
+          description: "New connections fail after its end. See run/tls.md, \"Renew a certificate\"."
+  - name: etcd-outside
+    rules:
       - alert: EtcdBackupFailed
         expr: node_systemd_unit_state{name="etcd-backup.service", state="failed"} == 1
         labels:

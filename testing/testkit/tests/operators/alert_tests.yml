@@ -251,3 +251,23 @@ tests:
         eval_time: 2m
         exp_samples:
           - { labels: '{alertname="EtcdDiskStalled", instance="w"}', value: 1 }
+  - name: certificates end in 30 days, in 10 days and tomorrow, and the last one is renewed
+    interval: 1m
+    input_series:
+      - series: ferrite_certificate_expiry_timestamp_seconds{job="etcd", instance="a", file="ca.crt"}
+        values: 2592000x80
+      - series: probe_ssl_earliest_cert_expiry{job="certificates", instance="b"}
+        values: 864000x80
+      - series: ferrite_certificate_expiry_timestamp_seconds{job="etcd", instance="c", file="member.crt"}
+        values: 86400x70 2592000x9
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 65m
+        exp_samples:
+          - { labels: '{alertname="EtcdCertificateEndsSoon", instance="b"}', value: 1 }
+          - { labels: '{alertname="EtcdCertificateEndsSoon", instance="c"}', value: 1 }
+          - { labels: '{alertname="EtcdCertificateEndsNow", instance="c"}', value: 1 }
+      - expr: *firing
+        eval_time: 75m
+        exp_samples:
+          - { labels: '{alertname="EtcdCertificateEndsSoon", instance="b"}', value: 1 }
