@@ -1,16 +1,18 @@
-# Three members in Kubernetes with TLS for clients and members.
+# Three members in Kubernetes with TLS from your own certificates. etcd-secret.yaml needs no certificates.
 #
-# The secret etcd-tls contains five files. Create the CA and the function `certificate` as in docs/start/operations.md, step 2. All members
-# share one certificate. In another namespace than `default`, change the names in it:
+# The secret etcd-tls contains five files from one CA. All members share one certificate, with the common name etcd-member, for
+# serverAuth and clientAuth. In another namespace than `default`, change its names:
 #
-#   certificate member etcd-member 'subjectAltName=DNS:*.etcd-peers.default.svc,DNS:etcd,DNS:etcd.default.svc,DNS:localhost,IP:127.0.0.1'
-#   certificate root root
+#   DNS:*.etcd-peers.default.svc, DNS:etcd, DNS:etcd.default.svc, DNS:localhost, IP:127.0.0.1
+#
+# The other certificate has the common name root, for clientAuth.
+#
 #   kubectl create secret generic etcd-tls \
 #     --from-file=ca.crt=pki/ca.crt \
 #     --from-file=member.crt=pki/member.crt --from-file=member.key=pki/member.key \
 #     --from-file=root.crt=pki/root.crt --from-file=root.key=pki/root.key
 #
-# Do not add the whole directory pki/: anyone with ca.key can issue certificates. root.key is for etcdctl in the pods and for
+# Do not add the key of the CA: anyone with it can issue certificates. root.key is for etcdctl in the pods and for
 # backups, so everyone who may exec into the pods has the rights of root. Then:
 #
 #   kubectl apply -f etcd-tls.yaml
@@ -96,7 +98,6 @@ rules:
   # Some clusters demand this right for setting the owner.
   - {apiGroups: [""], resources: [configmaps], resourceNames: [etcd-state], verbs: [delete]}
   - {apiGroups: [""], resources: [configmaps], verbs: [create]}
-  - {apiGroups: [""], resources: [pods], verbs: [create]}
   - {apiGroups: [""], resources: [pods], resourceNames: [etcd-0, etcd-1, etcd-2, etcd-3, etcd-4, etcd-5, etcd-6, etcd-7, etcd-8], verbs: [get, patch, delete]}
   - {apiGroups: [""], resources: [pods/eviction], resourceNames: [etcd-0, etcd-1, etcd-2, etcd-3, etcd-4, etcd-5, etcd-6, etcd-7, etcd-8], verbs: [create]}
   - {apiGroups: [apps], resources: [deployments], resourceNames: [etcd-controller], verbs: [get]}
@@ -219,7 +220,7 @@ metadata:
     app.kubernetes.io/name: ferrite
     app.kubernetes.io/version: 0.4.0
   annotations:
-    ferrite/values: "72ecd0eb1486625a"
+    ferrite/values: "b762d0684ff3db1b"
 spec:
   serviceName: etcd-peers
   replicas: 3
@@ -240,6 +241,7 @@ spec:
         app.kubernetes.io/component: member
         app.kubernetes.io/instance: etcd
         app.kubernetes.io/name: ferrite
+        ferrite/client-policy: accepted
       annotations:
         kubectl.kubernetes.io/default-container: etcd
         prometheus.io/port: "2381"
@@ -541,7 +543,7 @@ spec:
             - --name=etcd
             - --pki=/etc/etcd/pki
             - --members=3
-            - --values-digest=72ecd0eb1486625a
+            - --values-digest=b762d0684ff3db1b
           env:
             - name: ETCDCTL_API
               value: "3"

@@ -1,10 +1,18 @@
-# Three members in Kubernetes without TLS, for a trusted network. With TLS: etcd-tls.yaml.
+# Three members in Kubernetes without TLS, for a trusted network. With TLS: etcd-secret.yaml.
 #
 #   kubectl apply -f etcd.yaml
 #   kubectl rollout status deployment/etcd-controller
 #   kubectl exec etcd-0 -- etcdctl endpoint health --cluster
 #
-# Clients in the cluster: http://etcd:2379. Adapt the namespace, image, storage, memory and quota.
+# Clients in the same namespace: http://etcd:2379. Adapt the namespace, image, storage, memory and quota.
+#
+# To admit the clients of the namespace `shop`, add this line below `- podSelector: {}` in the network policy etcd:
+#
+#   - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: shop}}
+#
+# If you apply this file to a running cluster that has no such policy, its pods stay open and are not upgraded, until you run:
+#
+#   kubectl label pods -l app=etcd ferrite/client-policy=accepted
 #
 # A pod that has lost its volume rejoins by itself. Backups: backup-run.yaml. The manual is docs/start/kubernetes.md.
 #
@@ -25,6 +33,43 @@ metadata:
 # On a full node, pods with a lower priority are evicted first. This object is shared by all namespaces.
 value: 1000000
 description: Members of etcd
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: etcd
+  labels:
+    app: etcd
+    app.kubernetes.io/component: member
+    app.kubernetes.io/instance: etcd
+    app.kubernetes.io/name: ferrite
+    app.kubernetes.io/version: 0.4.0
+spec:
+  podSelector:
+    matchLabels:
+      app: etcd
+      # Pods from before an upgrade lack this label, and keep their clients until you decide.
+      ferrite/client-policy: accepted
+  policyTypes:
+    - Ingress
+  ingress:
+    - ports:
+        - port: 2379
+      from:
+        # The pods of this namespace.
+        - podSelector: {}
+    - ports:
+        - port: 2381
+    # Without TLS, a caller of the peer port can read all data and change the membership.
+    - ports:
+        - port: 2380
+      from:
+        - podSelector:
+            matchLabels:
+              app: etcd
+        - podSelector:
+            matchLabels:
+              app: etcd-controller
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -83,7 +128,6 @@ rules:
   # Some clusters demand this right for setting the owner.
   - {apiGroups: [""], resources: [configmaps], resourceNames: [etcd-state], verbs: [delete]}
   - {apiGroups: [""], resources: [configmaps], verbs: [create]}
-  - {apiGroups: [""], resources: [pods], verbs: [create]}
   - {apiGroups: [""], resources: [pods], resourceNames: [etcd-0, etcd-1, etcd-2, etcd-3, etcd-4, etcd-5, etcd-6, etcd-7, etcd-8], verbs: [get, patch, delete]}
   - {apiGroups: [""], resources: [pods/eviction], resourceNames: [etcd-0, etcd-1, etcd-2, etcd-3, etcd-4, etcd-5, etcd-6, etcd-7, etcd-8], verbs: [create]}
   - {apiGroups: [apps], resources: [deployments], resourceNames: [etcd-controller], verbs: [get]}
@@ -206,7 +250,7 @@ metadata:
     app.kubernetes.io/name: ferrite
     app.kubernetes.io/version: 0.4.0
   annotations:
-    ferrite/values: "6dae714f918bd557"
+    ferrite/values: "bbb894f53536ac2b"
 spec:
   serviceName: etcd-peers
   replicas: 3
@@ -227,6 +271,7 @@ spec:
         app.kubernetes.io/component: member
         app.kubernetes.io/instance: etcd
         app.kubernetes.io/name: ferrite
+        ferrite/client-policy: accepted
       annotations:
         kubectl.kubernetes.io/default-container: etcd
         prometheus.io/port: "2381"
@@ -482,7 +527,8 @@ spec:
             - control
             - --name=etcd
             - --members=3
-            - --values-digest=6dae714f918bd557
+            - --values-digest=bbb894f53536ac2b
+            - --keep-open-pods
           env:
             - name: ETCDCTL_API
               value: "3"

@@ -11,13 +11,24 @@ use crate::{in_ci, root, setup, target_dir, tools};
 /// The Helm chart.
 pub const CHART: &str = "deploy/helm/ferrite";
 /// The plain manifests, with the templates that each shows. `deploy/helm/plain` has their values and first comments.
-const PLAIN: [(&str, &[&str]); 4] = [
+const PLAIN: [(&str, &[&str]); 7] = [
     ("etcd.yaml", MEMBERS),
+    ("etcd-secret.yaml", MEMBERS_AND_SECRET),
     ("etcd-tls.yaml", MEMBERS),
     ("backup.yaml", &["snapshots"]),
+    ("backup-secret.yaml", &["snapshots"]),
     ("backup-run.yaml", &["backup"]),
+    ("backup-run-secret.yaml", &["backup"]),
 ];
 const MEMBERS: &[&str] = &["policies", "access", "services", "members", "controller"];
+const MEMBERS_AND_SECRET: &[&str] = &[
+    "policies",
+    "access",
+    "cluster-secret",
+    "services",
+    "members",
+    "controller",
+];
 /// The beginnings of the lines that are untrue without Helm.
 const OF_HELM: [&str; 3] = [
     "# Source:",

@@ -433,6 +433,13 @@ static KUBERNETES: &[Command<Run>] = &[
     .usage("[options]")
     .flags(&kubernetes::flags::CONTROL),
     command(
+        "create-secret",
+        |call| kubernetes::run(KubernetesCommand::CreateSecret, call),
+        "Creates the cluster secret of a new release, unless it exists",
+    )
+    .usage("[options]")
+    .flags(&kubernetes::flags::CREATE_SECRET),
+    command(
         "leave",
         |call| kubernetes::run(KubernetesCommand::Leave, call),
         "Removes surplus members before their pod ends",

@@ -51,8 +51,10 @@ serviceAccount:
   name: ""
   annotations: {}
 rbac:
-  # If false, an administrator must create the two roles of templates/access.yaml.
+  # If false, an administrator must create the roles of templates/access.yaml.
   create: true
+  # Lets the controller run a surplus voter again that could not leave. A right to create pods reaches every secret of the namespace.
+  createPods: false
 # Use OnDelete if you may not grant `patch` on statefulsets/status. With both, the controller replaces the pods.
 updateStrategy: RollingUpdate
 
@@ -62,8 +64,6 @@ jobs:
   podLabels: {}
 
 controller:
-  # Lets the controller run a surplus voter again that could not leave. A right to create pods reaches every secret of the namespace.
-  createPods: true
   podAnnotations: {}
   podLabels: {}
   resources:
@@ -108,15 +108,22 @@ podSecurityContext:
     type: RuntimeDefault
 
 networkPolicy:
-  # Let only members and the controller reach the peer port. The other ports stay open.
+  # Only members and the controller reach the peer port. The port of the metrics stays open.
   enabled: true
+  # Who reaches the client port besides the pods of this namespace: names of namespaces, ranges such as 10.0.0.0/8, or "*" for all.
+  # If the list is empty and clients need a certificate, the port is open.
+  clients: []
 
 tls:
-  # TLS for clients and between members, with either existingSecret or certManager. It cannot be switched later.
+  # TLS for clients and between members, from the cluster secret, unless existingSecret or certManager is set. An upgrade cannot switch it.
   enabled: false
-  # Clients need a certificate of the same CA.
+  # A secret with the output of `etcdctl cluster secret` in the key `secret`. By default, a job creates NAME-cluster-secret once.
+  clusterSecret: ""
+  # With the cluster secret: more names and addresses in the members' certificates.
+  extraNames: []
+  # Clients need a certificate of the same CA. The cluster secret always demands one.
   clientCertAuth: true
-  # A secret with ca.crt, member.crt, member.key, root.crt and root.key.
+  # Your own certificates: a secret with ca.crt, member.crt, member.key, root.crt and root.key.
   existingSecret: ""
   certManager:
     enabled: false
@@ -128,7 +135,7 @@ tls:
 auth:
   # After the installation, a job creates the user root and enables authentication.
   enabled: false
-  # A secret with root's password in the key `password`.
+  # A secret with root's password in the key `password`. With the cluster secret, root needs no password.
   existingSecret: ""
 
 # Saves every change within ten seconds.

@@ -31,6 +31,7 @@ pub const DEPLOYMENTS: Resource = Resource("apis/apps/v1", "deployments");
 pub const ENDPOINT_SLICES: Resource = Resource("apis/discovery.k8s.io/v1", "endpointslices");
 pub const PODS: Resource = Resource("api/v1", "pods");
 pub const REPLICA_SETS: Resource = Resource("apis/apps/v1", "replicasets");
+pub const SECRETS: Resource = Resource("api/v1", "secrets");
 pub const STATEFUL_SETS: Resource = Resource("apis/apps/v1", "statefulsets");
 
 /// A client of the API server.

@@ -17,7 +17,7 @@ use super::api::{DEPLOYMENTS, REPLICA_SETS, STATEFUL_SETS, items};
 use super::error::{ChartError, Result};
 use super::observe::Objects;
 use super::release::{METRICS_PORT, Release};
-use super::{PAUSE, StatusLog, addresses, steps};
+use super::{PAUSE, StatusLog, addresses, client_policy, steps};
 
 /// The time between rounds while neither the stateful set nor the status changes. A round makes about 20 requests.
 const QUIET_PAUSE: Duration = Duration::from_secs(10);
@@ -176,6 +176,9 @@ impl Rounds<'_> {
         let mut decision =
             self.controller
                 .decide(&facts, state.record.as_ref(), self.began.elapsed());
+        if self.values.bool("keep-open-pods") {
+            client_policy::keep_open_pods(release, &objects, &mut decision);
+        }
         let mut status = decision.waits;
         if status.is_empty() {
             status.push(SETTLED.into());

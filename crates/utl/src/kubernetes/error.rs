@@ -41,9 +41,13 @@ pub enum ChartError {
     )]
     OtherRevision(String),
     #[error(
-        "{0}. To run the pod without the controller, upgrade the release with at least --set members={1}"
+        "{0}. Let Kubernetes run the pod, with at least --set members={1}. Or let the controller create pods, with --set rbac.createPods=true"
     )]
     NoStandIn(String, usize),
+    #[error(
+        "this release has a cluster, and the secret {0} is missing. If the release had other certificates, set those values again. Otherwise create the secret from your copy; see docs/recover/kubernetes-recovery.md"
+    )]
+    SecretMissing(String),
     #[error("the pod is terminating")]
     Terminated,
     #[error("{}", .0.message)]

@@ -5,7 +5,11 @@ use ferrite_cli::flags::{Flag, Kind, flag, switch, text};
 const NAME: Flag = flag("name", Kind::Text, "etcd", "name of the stateful set");
 const PKI: Flag = text(
     "pki",
-    "directory with ca.crt and the files of `member` and `root`; no TLS if not set",
+    "directory with ca.crt and the files of `member` and `root`",
+);
+const SECRET: Flag = text(
+    "cluster-secret-file",
+    "file with the cluster secret; no TLS without it and --pki",
 );
 const RESTORES: Flag = switch("restore", "the cluster begins with a restore");
 const DIR: Flag = flag(
@@ -21,7 +25,12 @@ const VOLUME: Flag = flag(
     "directory that holds the data directory",
 );
 
-pub static CONTROL: [Flag; 8] = [
+pub static CONTROL: [Flag; 10] = [
+    SECRET,
+    switch(
+        "keep-open-pods",
+        "replace no pod while one lacks the label ferrite/client-policy",
+    ),
     text("leader-zone", "zone to which the leadership is moved"),
     flag("members", Kind::Uint, "3", "the --cluster-size of new pods"),
     NAME,
@@ -42,8 +51,10 @@ pub static CONTROL: [Flag; 8] = [
         "act only while the stateful set has this annotation ferrite/values",
     ),
 ];
-pub static LEAVE: [Flag; 2] = [NAME, PKI];
-pub static PREPARE: [Flag; 5] = [
+pub static CREATE_SECRET: [Flag; 1] = [NAME];
+pub static LEAVE: [Flag; 3] = [SECRET, NAME, PKI];
+pub static PREPARE: [Flag; 6] = [
+    SECRET,
     NAME,
     PKI,
     text("pod-uid", "UID of this pod"),
@@ -51,7 +62,8 @@ pub static PREPARE: [Flag; 5] = [
     VOLUME,
 ];
 pub static PRUNE: [Flag; 1] = [DIR];
-pub static RESTORE: [Flag; 5] = [
+pub static RESTORE: [Flag; 6] = [
+    SECRET,
     DIR,
     NAME,
     PKI,

@@ -2,6 +2,8 @@
 
 mod addresses;
 mod api;
+mod client_policy;
+mod cluster_secret;
 mod control;
 mod error;
 pub mod flags;
@@ -35,6 +37,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub enum KubernetesCommand {
     /// Runs the controller.
     Control,
+    /// Creates the cluster secret, unless it exists.
+    CreateSecret,
     /// Removes surplus members before their pod ends.
     Leave,
     /// Prepares a volume before its member starts.
@@ -58,6 +62,7 @@ pub fn run(what: KubernetesCommand, call: &Invocation) -> Result<(), Failure> {
     let command = async {
         match what {
             KubernetesCommand::Control => control::run(&Release::of(values)?, values).await,
+            KubernetesCommand::CreateSecret => cluster_secret::create(&Release::of(values)?).await,
             KubernetesCommand::Leave => leave::run(&Release::of(values)?).await,
             KubernetesCommand::Prepare => prepare::run(&Release::of(values)?, values).await,
             KubernetesCommand::Prune => snapshots::prune(values).await,

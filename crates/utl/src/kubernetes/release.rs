@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_client::Client;
+use ferrite_client::tls::secret::{Holder, SecretFile, SecretUse};
 use ferrite_client::tls::{ClientTls, TlsInfo};
 use ferrite_peer::{Dialer, HttpClient};
 use http::Method;
@@ -29,7 +30,25 @@ pub struct Release {
     pub api: Api,
     /// The name of the stateful set.
     pub name: String,
-    pki: String,
+    certificates: Certificates,
+}
+
+/// Where the certificates of a release come from.
+enum Certificates {
+    /// The release has no TLS.
+    None,
+    Secret(SecretFile),
+    /// A directory with the CA and the files of each identity.
+    Files(String),
+}
+
+/// What a certificate proves.
+#[derive(Clone, Copy)]
+pub enum Identity {
+    /// A peer of the members.
+    Member,
+    /// The user root.
+    Root,
 }
 
 /// The number of pods that a stateful set asks for.
@@ -52,10 +71,15 @@ pub fn owner_references(owner: &Value) -> Value {
 
 impl Release {
     pub fn of(values: &ParsedFlags) -> Result<Release> {
+        let certificates = match (values.text("cluster-secret-file"), values.text("pki")) {
+            (file, _) if !file.is_empty() => Certificates::Secret(SecretFile::new(&file)),
+            (_, dir) if !dir.is_empty() => Certificates::Files(dir),
+            _ => Certificates::None,
+        };
         Ok(Release {
             api: Api::of_pod()?,
             name: values.text("name"),
-            pki: values.text("pki"),
+            certificates,
         })
     }
 
@@ -76,13 +100,15 @@ impl Release {
         )
     }
 
+    fn scheme(&self, port: u16) -> &'static str {
+        match (&self.certificates, port) {
+            (Certificates::None, _) | (_, METRICS_PORT) => "http",
+            _ => "https",
+        }
+    }
+
     pub fn url(&self, ordinal: usize, port: u16) -> String {
-        let scheme = if self.pki.is_empty() || port == METRICS_PORT {
-            "http"
-        } else {
-            "https"
-        };
-        format!("{scheme}://{}:{port}", self.host(ordinal))
+        format!("{}://{}:{port}", self.scheme(port), self.host(ordinal))
     }
 
     /// The ordinal of the pod with this name.
@@ -101,19 +127,31 @@ impl Release {
         )
     }
 
-    /// The certificate of `member` or `root`, if the release has TLS.
-    pub fn tls(&self, holder: &str) -> Option<TlsInfo> {
-        (!self.pki.is_empty()).then(|| TlsInfo {
-            trusted_ca_file: format!("{}/ca.crt", self.pki),
-            cert_file: format!("{}/{holder}.crt", self.pki),
-            key_file: format!("{}/{holder}.key", self.pki),
-            ..TlsInfo::default()
-        })
+    /// The certificate of an identity, if the release has TLS.
+    pub fn tls(&self, identity: Identity) -> Option<TlsInfo> {
+        let (name, holder) = match identity {
+            // Only the receiver of a restore needs a host name.
+            Identity::Member => ("member", Holder::Peer(vec![self.host(0)])),
+            Identity::Root => ("root", Holder::Root),
+        };
+        match &self.certificates {
+            Certificates::None => None,
+            Certificates::Secret(file) => Some(TlsInfo {
+                secret: Some(SecretUse::new(file, holder)),
+                ..TlsInfo::default()
+            }),
+            Certificates::Files(dir) => Some(TlsInfo {
+                trusted_ca_file: format!("{dir}/ca.crt"),
+                cert_file: format!("{dir}/{name}.crt"),
+                key_file: format!("{dir}/{name}.key"),
+                ..TlsInfo::default()
+            }),
+        }
     }
 
     /// Connects to the service for clients, with the certificate and the user in the variables of `etcdctl`.
     pub async fn client(&self) -> Result<Client> {
-        let scheme = if self.pki.is_empty() { "http" } else { "https" };
+        let scheme = self.scheme(CLIENT_PORT);
         Ok(
             backup::connect::client_at(Some(&format!("{scheme}://{}:{CLIENT_PORT}", self.name)))
                 .await?,
@@ -124,9 +162,9 @@ impl Release {
     pub fn http(&self, address: IpAddr, port: u16) -> Result<HttpClient> {
         let tls = self
             .tls(if port == CLIENT_PORT {
-                "root"
+                Identity::Root
             } else {
-                "member"
+                Identity::Member
             })
             .map(|it| ClientTls::new(&it, &["http/1.1"]));
         let dialer = tls.transpose()?.map_or_else(Dialer::default, dialer);

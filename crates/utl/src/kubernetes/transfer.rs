@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::PAUSE;
 use super::error::Result;
-use super::release::{RESTORE_PORT, Release};
+use super::release::{Identity, RESTORE_PORT, Release};
 use crate::error::Error;
 
 /// A transfer without progress is given up after this time.
@@ -33,7 +33,7 @@ fn greeting(release: &Release) -> [u8; 32] {
 /// Sends a database with the hash that makes it a snapshot.
 pub async fn send(release: &Release, address: IpAddr, database: &Path) -> Result<()> {
     let mut stream: BoxedIo = Box::new(limited(TcpStream::connect((address, RESTORE_PORT))).await?);
-    if let Some(tls) = release.tls("member") {
+    if let Some(tls) = release.tls(Identity::Member) {
         stream =
             Box::new(limited(ClientTls::new(&tls, &[])?.connect(&release.host(0), stream)).await?);
     }
@@ -66,7 +66,7 @@ impl Receiver {
             ferrite_net::listen(&format!("0.0.0.0:{RESTORE_PORT}"), ListenOptions::default())
                 .map_err(io::Error::other)?;
         listener.set_nonblocking(true)?;
-        let tls = release.tls("member").map(|it| TlsInfo {
+        let tls = release.tls(Identity::Member).map(|it| TlsInfo {
             client_cert_auth: true,
             allowed_cns: vec!["etcd-member".into()],
             ..it

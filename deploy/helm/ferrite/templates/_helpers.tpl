@@ -8,6 +8,25 @@
 {{ ternary "https" "http" .Values.tls.enabled }}
 {{- end }}
 
+{{/* The name of the secret that holds the cluster secret. Empty without TLS, and with certificates from files. */}}
+{{- define "ferrite.clusterSecret" -}}
+{{- if and .Values.tls.enabled (not .Values.tls.existingSecret) (not .Values.tls.certManager.enabled) -}}
+{{ .Values.tls.clusterSecret | default (printf "%s-cluster-secret" (include "ferrite.name" .)) }}
+{{- end -}}
+{{- end }}
+
+{{/* Not empty if a job creates that secret. */}}
+{{- define "ferrite.createsSecret" -}}
+{{- if not .Values.tls.clusterSecret }}{{ include "ferrite.clusterSecret" . }}{{ end -}}
+{{- end }}
+
+{{/* Not empty if the client port is closed to other namespaces because no value says otherwise. */}}
+{{- define "ferrite.isClosedByDefault" -}}
+{{- if and .Values.networkPolicy.enabled (not .Values.networkPolicy.clients) (not (and .Values.tls.enabled .Values.tls.clientCertAuth)) -}}
+true
+{{- end -}}
+{{- end }}
+
 {{/* The job of Prometheus. Dashboards and rules expect "etcd" in it. */}}
 {{- define "ferrite.prometheusJob" -}}
 etcd/{{ .Release.Namespace }}/{{ include "ferrite.name" . }}
@@ -48,11 +67,13 @@ labels:
 {{- with get (dict "member" "2381" "backup" "2389") (last .) -}}
 {{- $_ := merge $annotations (dict "prometheus.io/scrape" "true" "prometheus.io/port" .) -}}
 {{- end -}}
+{{- $labels := include "ferrite.sharedLabels" . | fromYaml -}}
 {{- if eq (last .) "member" -}}
 {{- $_ := merge $annotations (dict "kubectl.kubernetes.io/default-container" "etcd") -}}
+{{- $_ := set $labels "ferrite/client-policy" "accepted" -}}
 {{- end -}}
 labels:
-  {{- merge (include "ferrite.sharedLabels" . | fromYaml) ($own.podLabels | default dict) ($values.podLabels | default dict) ($values.commonLabels | default dict) | toYaml | nindent 2 }}
+  {{- merge $labels ($own.podLabels | default dict) ($values.podLabels | default dict) ($values.commonLabels | default dict) | toYaml | nindent 2 }}
 {{- with $annotations }}
 annotations:
   {{- toYaml . | nindent 2 }}
@@ -65,7 +86,9 @@ annotations:
 - kubernetes
 - {{ last . }}
 - --name={{ include "ferrite.name" (first .) }}
-{{- if (first .).Values.tls.enabled }}
+{{- if include "ferrite.clusterSecret" (first .) }}
+- --cluster-secret-file=/etc/etcd/pki/secret
+{{- else if (first .).Values.tls.enabled }}
 - --pki=/etc/etcd/pki
 {{- end }}
 {{- end }}
@@ -128,7 +151,10 @@ securityContext:
   value: "3"
 - name: ETCDCTL_ENDPOINTS
   value: {{ include "ferrite.scheme" . }}://{{ $host }}:2379
-{{- if .Values.tls.enabled }}
+{{- if include "ferrite.clusterSecret" . }}
+- name: ETCDCTL_CLUSTER_SECRET_FILE
+  value: /etc/etcd/pki/secret
+{{- else if .Values.tls.enabled }}
 - name: ETCDCTL_CACERT
   value: /etc/etcd/pki/ca.crt
 - name: ETCDCTL_CERT
@@ -136,7 +162,7 @@ securityContext:
 - name: ETCDCTL_KEY
   value: /etc/etcd/pki/root.key
 {{- end }}
-{{- if .Values.auth.enabled }}
+{{- if .Values.auth.existingSecret }}
 - name: ETCDCTL_USER
   value: root
 - name: ETCDCTL_PASSWORD
@@ -154,13 +180,20 @@ securityContext:
   readOnly: true
 {{- end }}
 
-{{/* The certificates, readable only for the group of the pod. Takes the context and the names of their holders. */}}
+{{/* The cluster secret or the certificates, readable only for the group of the pod. Takes the context and the names of their holders. */}}
 {{- define "ferrite.pkiVolume" -}}
 {{- $root := first . -}}
 - name: pki
   projected:
     defaultMode: 0440
     sources:
+      {{- with include "ferrite.clusterSecret" $root }}
+      - secret:
+          name: {{ quote . }}
+          items:
+            - key: secret
+              path: secret
+      {{- else }}
       {{- range $index, $holder := rest . }}
       {{- $own := $root.Values.tls.existingSecret }}
       - secret:
@@ -175,6 +208,32 @@ securityContext:
               path: {{ $holder }}.{{ . }}
             {{- end }}
       {{- end }}
+      {{- end }}
+{{- end }}
+
+{{/* The rules of a network policy for all ports of a member except the client port. */}}
+{{- define "ferrite.otherPorts" -}}
+{{- $name := include "ferrite.name" . -}}
+- ports:
+    - port: 2381
+# Without TLS, a caller of the peer port can read all data and change the membership.
+- ports:
+    - port: 2380
+  from:
+    - podSelector:
+        matchLabels:
+          app: {{ $name }}
+    - podSelector:
+        matchLabels:
+          app: {{ $name }}-controller
+{{- if .Values.restore.enabled }}
+- ports:
+    - port: 2382
+  from:
+    - podSelector:
+        matchLabels:
+          app: {{ $name }}-restore
+{{- end }}
 {{- end }}
 
 {{/* The specification of a claim. Takes a `storage` of the values. */}}

@@ -11,8 +11,11 @@
 {{- if .Values.restore.enabled -}}
 {{- $_ := set $holders "member" (append $holders.member .Values.restore.serviceAccountName | compact | uniq) -}}
 {{- end -}}
+{{- if include "ferrite.createsSecret" . -}}
+{{- $_ := set $holders "secret" (list (printf "%s-secret" $name)) -}}
+{{- end -}}
 {{- range $role, $accounts := $holders }}
-{{- if or (eq $role "controller") (dig "create" true $account) }}
+{{- if or (ne $role "member") (dig "create" true $account) }}
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -32,6 +35,11 @@ metadata:
   name: {{ $name }}-{{ $role }}
   {{- include "ferrite.labels" (list $ $name $role) | nindent 2 }}
 rules:
+  {{- if eq $role "secret" }}
+  # The job can neither read nor change any secret.
+  - {apiGroups: [""], resources: [secrets], verbs: [create]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-state], verbs: [get]}
+  {{- else }}
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote $name }}], verbs: [get]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [{{ join ", " $claims }}], verbs: [get]}
   {{- if eq $role "member" }}
@@ -45,7 +53,7 @@ rules:
   # Some clusters demand this right for setting the owner.
   - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-state], verbs: [delete]}
   - {apiGroups: [""], resources: [configmaps], verbs: [create]}
-  {{- if dig "createPods" true ($.Values.controller | default dict) }}
+  {{- if ($.Values.rbac).createPods }}
   - {apiGroups: [""], resources: [pods], verbs: [create]}
   {{- end }}
   - {apiGroups: [""], resources: [pods], resourceNames: [{{ join ", " $pods }}], verbs: [get, patch, delete]}
@@ -55,6 +63,7 @@ rules:
   - {apiGroups: [apps], resources: [replicasets], verbs: [get]}
   {{- if $.Values.leaderZone }}
   - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list]}
+  {{- end }}
   {{- end }}
   {{- end }}
 ---

@@ -37,6 +37,9 @@ spec:
             {{- if .Values.restore.enabled }}
             - --restore
             {{- end }}
+            {{- if include "ferrite.isClosedByDefault" . }}
+            - --keep-open-pods
+            {{- end }}
             {{- with (.Values.recovery).survivor }}
             - --recovery-survivor={{ . }}
             - --recovery-attempt={{ $.Values.recovery.attempt | default 1 | int64 }}

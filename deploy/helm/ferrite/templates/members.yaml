@@ -123,7 +123,11 @@ spec:
             - --advertise-client-urls={{ $scheme }}://$(POD_NAME).{{ $name }}-peers.$(NAMESPACE).svc:2379
             - --listen-peer-urls={{ $scheme }}://0.0.0.0:2380
             - --listen-metrics-urls=http://0.0.0.0:2381
-            {{- if .Values.tls.enabled }}
+            {{- if include "ferrite.clusterSecret" . }}
+            - --cluster-secret-file=/etc/etcd/pki/secret
+            - --tls-san={{ $name }},{{ $name }}.$(NAMESPACE),{{ $name }}.$(NAMESPACE).svc,{{ $name }}.$(NAMESPACE).svc.cluster.local
+              {{- range .Values.tls.extraNames }},{{ . }}{{ end }}
+            {{- else if .Values.tls.enabled }}
             - --cert-file=/etc/etcd/pki/member.crt
             - --key-file=/etc/etcd/pki/member.key
             {{- if .Values.tls.clientCertAuth }}

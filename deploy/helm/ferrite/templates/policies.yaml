@@ -25,6 +25,7 @@ value: 1000000
 description: Members of etcd
 {{- end }}
 {{- if .Values.networkPolicy.enabled }}
+{{- $clients := .Values.networkPolicy.clients | default list }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -35,28 +36,26 @@ spec:
   podSelector:
     matchLabels:
       app: {{ $name }}
+      {{- if include "ferrite.isClosedByDefault" . }}
+      # Pods from before an upgrade lack this label, and keep their clients until you decide.
+      ferrite/client-policy: accepted
+      {{- end }}
   policyTypes:
     - Ingress
   ingress:
     - ports:
         - port: 2379
-        - port: 2381
-    # Without TLS, a caller of the peer port can read all data and change the membership.
-    - ports:
-        - port: 2380
+      {{- if or (include "ferrite.isClosedByDefault" .) (and $clients (not (has "*" $clients))) }}
       from:
-        - podSelector:
-            matchLabels:
-              app: {{ $name }}
-        - podSelector:
-            matchLabels:
-              app: {{ $name }}-controller
-    {{- if .Values.restore.enabled }}
-    - ports:
-        - port: 2382
-      from:
-        - podSelector:
-            matchLabels:
-              app: {{ $name }}-restore
-    {{- end }}
+        # The pods of this namespace.
+        - podSelector: {}
+        {{- range $clients }}
+        {{- if contains "/" . }}
+        - ipBlock: {cidr: {{ quote . }}}
+        {{- else }}
+        - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: {{ quote . }}}}
+        {{- end }}
+        {{- end }}
+      {{- end }}
+    {{- include "ferrite.otherPorts" . | nindent 4 }}
 {{- end }}

@@ -3,16 +3,35 @@
 {{- if not (regexMatch "^[a-z]([-a-z0-9]{0,38}[a-z0-9])?$" $name) -}}
 {{- fail (printf "%q cannot name a service and its pods: set fullnameOverride to at most 40 letters, digits and dashes, with a letter first" $name) -}}
 {{- end -}}
+{{- $hasSecret := not (empty (include "ferrite.clusterSecret" .)) -}}
 {{- with .Values.tls -}}
-{{- if and .enabled (eq (empty .existingSecret) (not .certManager.enabled)) -}}
-{{- fail "tls.enabled needs either tls.existingSecret or tls.certManager.enabled" -}}
+{{- $sources := compact (list .clusterSecret .existingSecret .certManager.enabled) -}}
+{{- if gt (len $sources) 1 -}}
+{{- fail "set only one of tls.clusterSecret, tls.existingSecret and tls.certManager.enabled" -}}
 {{- end -}}
-{{- if and (not .enabled) (or .existingSecret .certManager.enabled) -}}
+{{- if and (not .enabled) $sources -}}
 {{- fail "certificates are set, but TLS is off: set tls.enabled" -}}
 {{- end -}}
+{{- if and .extraNames (not $hasSecret) -}}
+{{- fail "tls.extraNames needs TLS from the cluster secret. For cert-manager, set tls.certManager.dnsNames" -}}
 {{- end -}}
-{{- if eq .Values.auth.enabled (empty .Values.auth.existingSecret) -}}
-{{- fail "auth.enabled and auth.existingSecret go together. Make the secret with: kubectl create secret generic etcd-root --from-literal=password=..." -}}
+{{- if and $hasSecret (not .clientCertAuth) -}}
+{{- fail "with the cluster secret, every client needs a certificate. tls.clientCertAuth=false needs tls.existingSecret or tls.certManager.enabled" -}}
+{{- end -}}
+{{- end -}}
+{{- with .Values.auth -}}
+{{- if and .existingSecret (not .enabled) -}}
+{{- fail "auth.existingSecret is set, but authentication is off: set auth.enabled" -}}
+{{- end -}}
+{{- if and .enabled (not .existingSecret) (not $hasSecret) -}}
+{{- fail "without the cluster secret, auth.enabled needs auth.existingSecret. Make the secret with: kubectl create secret generic etcd-root --from-literal=password=..." -}}
+{{- end -}}
+{{- end -}}
+{{- if and .Values.networkPolicy.clients (not .Values.networkPolicy.enabled) -}}
+{{- fail "networkPolicy.clients is set, but without networkPolicy.enabled every pod reaches the cluster" -}}
+{{- end -}}
+{{- if and (include "ferrite.isClosedByDefault" .) (has (.Values.service).type (list "NodePort" "LoadBalancer")) -}}
+{{- fail (printf "the network policy would keep the clients of service.type=%s out. Set networkPolicy.clients to their ranges of addresses, or to {*} for all" .Values.service.type) -}}
 {{- end -}}
 {{- with .Values.restore -}}
 {{- if and .enabled (eq (empty .place) (empty .existingClaim)) -}}
@@ -60,6 +79,12 @@
 {{- end -}}
 {{- if not (contains (printf "--listen-peer-urls=%s://" $scheme) (toJson $own.etcd)) -}}
 {{- fail "tls.enabled cannot change, because the members know each other by their URLs. Install a second release with restore.enabled, from a backup of this one" -}}
+{{- end -}}
+{{- if ne $hasSecret (contains "--cluster-secret-file=/etc/etcd/pki/secret" (toJson $own.etcd)) -}}
+{{- fail "an upgrade cannot switch between the cluster secret and tls.existingSecret or tls.certManager, because the members would not trust each other. Keep the values under tls, or uninstall the release and install it again on its claims" -}}
+{{- end -}}
+{{- if and (include "ferrite.isClosedByDefault" $) (not (hasKey .spec.template.metadata.labels "ferrite/client-policy")) -}}
+{{- fail (printf "this upgrade would cut off the clients outside the namespace %s. Name their namespaces with --set 'networkPolicy.clients={a,b}'. If there are none, use {%s}. To admit all, use {*}" $.Release.Namespace $.Release.Namespace) -}}
 {{- end -}}
 {{- $size := "" -}}
 {{- range .spec.volumeClaimTemplates -}}

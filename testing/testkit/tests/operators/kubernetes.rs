@@ -80,7 +80,7 @@ pub fn list(value: &Value) -> &[Value] {
 }
 
 /// The only object with this kind and name.
-fn object<'a>(all: &'a [Value], kind: &str, name: &str) -> &'a Value {
+pub fn object<'a>(all: &'a [Value], kind: &str, name: &str) -> &'a Value {
     let found = all
         .iter()
         .find(|one| one["kind"] == kind && one["metadata"]["name"] == name);
@@ -240,15 +240,25 @@ fn is_sound(name: &str, scheme: &str) {
 fn manifest_names_flags_and_probes_are_consistent() {
     is_sound("etcd.yaml", "http");
     is_sound("etcd-tls.yaml", "https");
+    is_sound("etcd-secret.yaml", "https");
 }
 
 /// The backup job must use the members' image and user, and a secret and volume from the examples.
 #[test]
-fn the_backup_manifest_matches_the_members_manifest() {
-    let all = read("backup.yaml");
+fn the_backup_manifests_match_the_members_manifests() {
+    backup_matches("backup.yaml", "etcd-tls.yaml", "etcd-tls");
+    backup_matches(
+        "backup-secret.yaml",
+        "etcd-secret.yaml",
+        "etcd-cluster-secret",
+    );
+}
+
+fn backup_matches(backup: &str, members: &str, secret_name: &str) {
+    let all = read(backup);
     let pod =
         &object(&all, "CronJob", "etcd-backup")["spec"]["jobTemplate"]["spec"]["template"]["spec"];
-    let members = read("etcd-tls.yaml");
+    let members = read(members);
     let member = &object(&members, "StatefulSet", "etcd")["spec"]["template"]["spec"];
     let (backup_container, member_container) = (
         &list(&pod["containers"])[0],
@@ -277,7 +287,7 @@ fn the_backup_manifest_matches_the_members_manifest() {
     let secret = |volume: &Value| volume["projected"]["sources"][0]["secret"]["name"].clone();
     assert_eq!(
         [secret(pki), secret(&member["volumes"][0])],
-        ["etcd-tls"; 2]
+        [secret_name; 2]
     );
     // The variables of etcdctl must point to files in the secret.
     for one in list(&backup_container["env"]) {
@@ -343,6 +353,9 @@ fn makes_a_cluster(name: &str, scheme: &str) {
     let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
     let files = [pki.issue("member", &CertParams::hosts(&hosts).named("etcd-member"))];
     let root = pki.issue("root", &CertParams::common_name("root"));
+    let secret = dir.path().join("secret").display().to_string();
+    let made = run(&ferrite_program("etcdctl"), &["cluster", "secret"], LIMIT);
+    std::fs::write(&secret, made.stdout).expect("a file");
     let mut held = Ports::default();
     let ports = [(); 3].map(|()| {
         let mut free = || {
@@ -365,6 +378,7 @@ fn makes_a_cluster(name: &str, scheme: &str) {
                 "/var/lib/etcd/",
                 &format!("{}/{pod}/", dir.path().display()),
             )
+            .replace("/etc/etcd/pki/secret", &secret)
             .replace("/etc/etcd/pki/ca.crt", &pki.ca())
             .replace("/etc/etcd/pki/member.crt", &files[0].cert)
             .replace("/etc/etcd/pki/member.key", &files[0].key);
@@ -406,7 +420,9 @@ fn makes_a_cluster(name: &str, scheme: &str) {
             format!("--key={}", root.key),
         );
         let mut all = vec![endpoint.as_str(), "--command-timeout=30s"];
-        if scheme == "https" {
+        if name == "etcd-secret.yaml" {
+            all.extend(["--cluster-secret-file", secret.as_str()]);
+        } else if scheme == "https" {
             all.extend([cacert.as_str(), cert.as_str(), key.as_str()]);
         }
         all.extend(words);
@@ -444,4 +460,9 @@ fn the_example_makes_a_cluster() {
 #[test]
 fn the_example_with_tls_makes_a_cluster() {
     makes_a_cluster("etcd-tls.yaml", "https");
+}
+
+#[test]
+fn the_example_with_a_secret_makes_a_cluster() {
+    makes_a_cluster("etcd-secret.yaml", "https");
 }

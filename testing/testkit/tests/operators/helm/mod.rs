@@ -1,6 +1,7 @@
 //! Tests the chart. All tests except those in `templates` install it on a real kubelet, through `namespace`.
 
 mod backups;
+mod cluster_secret;
 mod copies;
 mod lost_volumes;
 mod mistakes;

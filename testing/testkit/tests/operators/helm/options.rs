@@ -8,7 +8,9 @@ use crate::node::{refusal, success, wait};
 #[test]
 #[ignore = "long run, needs kubelet"]
 fn the_leader_moves_to_its_zone_and_larger_volumes_restart_no_member() {
-    let namespace = Namespace::with_release("--set=leaderZone=near,service.type=NodePort");
+    let namespace = Namespace::with_release(
+        "--set=leaderZone=near,service.type=NodePort,networkPolicy.clients={10.0.0.0/8}",
+    );
     let pods = namespace.uids("--selector=app=etcd");
     let leads = "etcdctl endpoint status --write-out=json";
     let is_leader = |pod: &str| {

@@ -5,7 +5,7 @@ use xtask::previous::COMMIT;
 
 use super::namespace::{Namespace, WAIT};
 use super::writer::Writer;
-use crate::node::success;
+use crate::node::{refusal, success};
 
 /// Runs Helm under writes. The same members must then run the current program instead of that of the previous release.
 fn upgrades_in_place(namespace: &Namespace, helm: &str) {
@@ -37,7 +37,11 @@ fn the_chart_upgrades_the_previous_release_and_is_rolled_back() {
         "install etcd PREVIOUS_CHART --set=image.tag=old-{COMMIT}"
     )));
     let upgrade = "upgrade etcd CHART --reuse-values --set=image.tag=next";
-    upgrades_in_place(&namespace, upgrade);
+    refusal(namespace.helm(upgrade), "networkPolicy.clients");
+    upgrades_in_place(
+        &namespace,
+        &format!("{upgrade},networkPolicy.clients={{shop}}"),
+    );
 
     let voters = namespace.voters();
     success(namespace.helm(&format!("rollback etcd 1 {WAIT}")));

@@ -49,6 +49,8 @@ fn surplus_voters_that_could_not_leave_run_again_until_they_can() {
     let attach = namespace.detach("etcd-0");
     namespace.until("etcd-1", "etcdctl put colour green");
     namespace.set("members=1");
+    namespace.status("members=3.*rbac.createPods=true");
+    namespace.set("rbac.createPods=true");
     namespace.status("etcd-2 runs until it has left");
     assert_eq!(namespace.value("etcd-2", "colour"), "green");
     attach();
