@@ -9,6 +9,8 @@
 //! 1. A candidate whose log has no entry of a leader wins only by a quorum of such logs. That is a first start.
 //! 2. For anything else the founder needs a floor: the highest term and the newest log that *all* other voters have stated since it
 //!    began. A quorum is not enough, because the silent voter may hold its lost vote, or count its lost acknowledgement.
+//!    Each voter answers twice, the second time after all have answered. A leader may commit by the lost acknowledgement and a later
+//!    one of a voter that has already answered, and lose its own copy before it answers.
 //! 3. Each lost vote was for a term up to the floor, so the founder votes only in later ones, and follows no earlier leader.
 //! 4. Each entry that it has helped to commit is in the newest log, so it votes for no older log until it has that log itself.
 //!
@@ -101,8 +103,10 @@ pub(crate) fn shows_leader(member: &Running) -> bool {
 pub struct RollCall {
     /// The peer URLs of each voter that any answer lists.
     voters: BTreeMap<MemberId, Vec<String>>,
-    /// The IDs that have answered, or are removed.
+    /// The IDs that have answered in this pass, or are removed.
     settled: BTreeSet<MemberId>,
+    /// All voters have answered once.
+    is_second_pass: bool,
     floor: Floor,
 }
 
@@ -124,8 +128,13 @@ impl RollCall {
             true => self.voters.len().saturating_sub(2) / 2,
             false => 0,
         };
-        match !self.voters.is_empty() && self.missing().count() <= excused {
-            true if is_late => Care::Floor(self.floor),
+        let is_complete = !self.voters.is_empty() && self.missing().count() <= excused;
+        match is_complete && is_late {
+            true if self.is_second_pass => Care::Floor(self.floor),
+            true => {
+                (self.is_second_pass, self.settled) = (true, BTreeSet::new());
+                Care::Late
+            }
             _ if is_late => Care::Late,
             _ => Care::First,
         }
@@ -150,6 +159,11 @@ impl RollCall {
                 self.floor.log_end = self.floor.log_end.max(role.log_end);
             }
         }
+    }
+
+    /// Whether the last round has ended the first pass, so that no voter is known to be silent.
+    pub(crate) fn is_between_passes(&self) -> bool {
+        self.is_second_pass && self.settled.is_empty()
     }
 
     /// The peer URLs of each voter that has not answered.

@@ -51,7 +51,10 @@ fn the_floor_awaits_a_voter_that_only_an_answer_lists() {
         term: Term(3),
         log_end: (Term(3), LogIndex(8)),
     };
-    assert_eq!(note(Care::Late, 3, (3, 8)), Care::Floor(floor));
+    assert_eq!(note(Care::Late, 3, (3, 7)), Care::Late);
+    // An entry that a voter has stored after its first answer may be committed.
+    assert_eq!(note(Care::Late, 2, (3, 8)), Care::Late);
+    assert_eq!(note(Care::Late, 3, (3, 7)), Care::Floor(floor));
 }
 
 #[test]
@@ -66,8 +69,9 @@ fn a_voter_of_etcd_answers_the_roll_call_and_sets_no_floor() {
         term: Term(2),
         log_end: (Term(2), LogIndex(9)),
     };
-    let care = RollCall::default().note(Care::First, own, &answers);
-    assert_eq!(care, Care::Floor(floor));
+    let mut roll = RollCall::default();
+    let care = roll.note(Care::First, own, &answers);
+    assert_eq!(roll.note(care, own, &answers), Care::Floor(floor));
 }
 
 /// Two founders that have lost an election have each other's term as their floor, and only they know that term.

@@ -129,6 +129,8 @@ struct Process {
     record: Record,
     /// Answers can change what it may do.
     asks: bool,
+    /// The first pass of its roll call has just ended.
+    begins_again: bool,
 }
 
 pub struct Founders {
@@ -226,12 +228,14 @@ impl Founders {
         let roll = roll.split_once("outgrown_at: ").expect("its next field").0;
         let is_careful = !format!("{gate:?}").contains("care: None");
         let asks = is_careful && !matches!(record.care, Some(Care::Floor(_)));
+        let begins_again = roll.contains("settled: {}, is_second_pass: true");
         let key = is_careful.then(|| format!("{:?}", (&record, gate, asks.then_some(roll))));
         let number = *self.numbers.entry(key).or_insert_with(|| {
             self.processes.push(Process {
                 machine,
                 record,
                 asks,
+                begins_again,
             });
             self.processes.len() as u16 - 1
         });
@@ -434,6 +438,9 @@ impl Founders {
         next.founders[at].process = Some(process);
         next.founders[at].is_blind &= state.founders[other].log == 0;
         next.founders[other].has_answered |= 1 << at;
+        if self.processes[process as usize].begins_again {
+            (next.founders.iter_mut()).for_each(|it| it.has_answered &= !(1 << at));
+        }
         // Raft ends a campaign that the gate forbids.
         if !self.may_lead(&next, at) {
             next.step_down(at);
@@ -449,7 +456,7 @@ impl Founders {
                 state = self.start(&state, at, None);
             }
         }
-        for at in all.clone() {
+        for at in [all.clone(), all.clone()].into_iter().flatten() {
             for other in all.clone().filter(|it| *it != at) {
                 if self.asks(&state.founders[at]) {
                     state = self.ask(&state, at, other);

@@ -220,6 +220,8 @@ async fn a_founder_that_has_heard_of_a_leader_elects_no_wiped_voter() {
     campaigns_in_vain(wiped).await;
     wiped.kill9();
     holder.start();
+    waits_for_voter(late, wiped).await;
+    trust(late).await;
     has_all_writes(&cluster, 1).await;
 }
 
@@ -379,4 +381,18 @@ async fn two_added_voters_do_not_wait_for_each_other() {
     for index in [3, 4] {
         put_until_accepted(&cluster.client(index), "key").await;
     }
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn two_late_founders_with_auto_rejoin_do_not_wait_for_each_other_beside_etcd() {
+    let _shared = beside_others().await;
+    let cluster = founders(&[Etcd, Etcd, Etcd, Ferrite, Ferrite])
+        .extra_args_of(Ferrite, &["--auto-rejoin"])
+        .build();
+    start_only(&cluster, &[0, 1, 2]).await;
+    cluster.member(3).start();
+    waits_for_voter(cluster.member(3), cluster.member(4)).await;
+    start_only(&cluster, &[4]).await;
+    is_published(&cluster, 3).await;
 }
