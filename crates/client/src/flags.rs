@@ -2,6 +2,7 @@
 
 use ferrite_cli::flags::{Flag, Kind, ParsedFlags, flag, switch, text};
 use ferrite_tls::TlsInfo;
+use ferrite_tls::secret::{Holder, SecretFile, SecretUse};
 
 /// `--endpoints`.
 pub const ENDPOINTS: Flag = flag(
@@ -16,6 +17,11 @@ pub const CACERT: Flag = text("cacert", "CA certificates for verifying the membe
 pub const CERT: Flag = text("cert", "client certificate (PEM)");
 /// `--key`.
 pub const KEY: Flag = text("key", "private key of --cert (PEM)");
+/// `--cluster-secret-file`.
+pub const SECRET: Flag = text(
+    "cluster-secret-file",
+    "file with the cluster secret, which verifies the members and logs in as root",
+);
 /// `--insecure-skip-tls-verify`.
 pub const INSECURE: Flag = switch(
     "insecure-skip-tls-verify",
@@ -28,7 +34,9 @@ pub const USER: Flag = text("user", "name:password of a user with the role root"
 #[must_use]
 pub fn tls_info(values: &ParsedFlags, prefix: &str) -> TlsInfo {
     let path = |flag: Flag| values.text(&format!("{prefix}{}", flag.name));
+    let secret = Some(path(SECRET)).filter(|it| !it.is_empty());
     TlsInfo {
+        secret: secret.map(|it| SecretUse::new(&SecretFile::new(&it), Holder::Root)),
         cert_file: path(CERT),
         key_file: path(KEY),
         trusted_ca_file: path(CACERT),

@@ -9,8 +9,8 @@ use ferrite_cli::program::{Invocation, Program};
 
 use crate::cmd::{
     auth, check, complete, console, context, downgrade, drill, du, elect, endpoint, init, kv,
-    lease, lock, maintenance, member, mirror, orders, playground, role, snapshot, top, txn, user,
-    watch,
+    lease, lock, maintenance, member, mirror, orders, playground, role, secret, snapshot, top, txn,
+    user, watch,
 };
 use crate::exit::Failure;
 use crate::flags::{CONSISTENCY, DEL, GET, GLOBAL, PUT, WATCH};
@@ -247,10 +247,11 @@ static COMMANDS: &[Command<Run>] = &[
     Command::group(
         "cluster",
         CLUSTER,
-        "Forms and resizes a cluster whose members have --join",
+        "Makes the secret of a cluster, and forms or resizes one with --join",
     )
     .heading(MAINTENANCE)
     .extension(),
+    Command::group("cert", CERT, "Certificates from the cluster secret").heading(AUTHENTICATION).extension(),
     Command::group("snapshot", SNAPSHOT, "Snapshots of a member's database").heading(MAINTENANCE),
     command(
         "make-mirror",
@@ -281,6 +282,7 @@ static COMMANDS: &[Command<Run>] = &[
         switch("no-dest-prefix", "leave --prefix out there"),
         switch("prune", "first delete the keys there that the source lacks"),
         switch("merge", "keep the keys there that the source lacks"),
+        text("dest-cluster-secret-file", "file with the cluster secret of the destination"),
         text("dest-cert", "file with the TLS certificate to show there"),
         text("dest-key", "file with the key of that certificate"),
         text(
@@ -763,7 +765,24 @@ static MEMBER: &[Command<Run>] = &[
     .examples(&[("A member that has left", "etcdctl member admit etcd-04")]),
 ];
 
+static CERT: &[Command<Run>] = &[command("issue", run!(secret::issue), "Writes a certificate, its key and the CAs into a directory")
+.usage("<name>")
+.long_help("The command needs --cluster-secret-file, and calls no member. The certificate logs in as the user\n<name>, and is valid for ten years.")
+.flags(&[
+    text("dir", "directory for the files; <name> if not set"),
+    switch("no-user", "name no user, for clients of the JSON gateway"),
+    switch("member", "write the files for both ports of a member of etcd"),
+    flag("tls-san", List, "", "with --member: the host names and addresses of the member"),
+])
+.examples(&[
+    ("For the user app", "etcdctl cert issue app --cluster-secret-file secret"),
+    ("For a member of etcd", "etcdctl cert issue m3 --member --tls-san m3,10.0.0.3 --cluster-secret-file secret"),
+])];
+
 static CLUSTER: &[Command<Run>] = &[
+    command("secret", run!(secret::generate), "Prints a new cluster secret")
+    .long_help("Members and tools read the secret with --cluster-secret-file. Anybody who has it can do everything.")
+    .examples(&[("Into a file that only you can read", "umask 077; etcdctl cluster secret > secret")]),
     command(
         "init",
         run!(init::run),

@@ -28,7 +28,7 @@ pub fn explain(error: &ConnectError) -> String {
             format!("{address} does not speak TLS: use {}", url(false))
         }
         ConnectCause::UnknownCa => format!(
-            "the certificate of {address} is signed by an unknown CA: give the file of its CA with --cacert"
+            "the certificate of {address} is signed by an unknown CA: give the file of its CA with --cacert, or the secret of its cluster with --cluster-secret-file"
         ),
         ConnectCause::ExpiredCertificate => format!(
             "the certificate of {address} has expired or is not valid yet: renew it, or correct the clock of this machine"

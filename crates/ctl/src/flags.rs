@@ -2,10 +2,10 @@
 
 use ferrite_cli::flags::Kind::{Bool, Duration, Int, Text};
 use ferrite_cli::flags::{Flag, flag, switch, text};
-use ferrite_client::flags::{CACERT, CERT, ENDPOINTS, INSECURE, KEY, USER};
+use ferrite_client::flags::{CACERT, CERT, ENDPOINTS, INSECURE, KEY, SECRET, USER};
 
 /// The flags of every command.
-pub static GLOBAL: [Flag; 22] = [
+pub static GLOBAL: [Flag; 23] = [
     ENDPOINTS,
     text(
         "context",
@@ -68,6 +68,7 @@ pub static GLOBAL: [Flag; 22] = [
     ),
     INSECURE.with_help("do not check the server's certificate (for tests)"),
     CERT.with_help("file with this client's TLS certificate"),
+    SECRET,
     KEY.with_help("file with the key of that certificate"),
     CACERT.with_help("file with the authorities that servers' certificates are checked against"),
     text(

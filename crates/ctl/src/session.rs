@@ -277,7 +277,7 @@ async fn connect(
 
 /// Builds the TLS configuration from the flags. `protocol` is the application protocol.
 fn tls(values: &ParsedFlags, protocol: &str) -> Result<Option<Arc<ClientTls>>, Failure> {
-    for name in ["cert", "key", "cacert"] {
+    for name in ["cert", "key", "cacert", "cluster-secret-file"] {
         if values.text(name).is_empty() && values.changed(name) {
             return Err(Failure::args(format!(
                 "empty string is passed to --{name} option"

@@ -81,6 +81,11 @@ pub trait Acceptor: Send + Sync + 'static {
         stream: Socket,
         remote: Remote,
     ) -> BoxFuture<'_, Result<BoxedIo, RejectedConnection>>;
+
+    /// Ends when the callers that are accepted from now on must connect again, because the rules for them have changed.
+    fn outdated(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::pending())
+    }
 }
 
 /// Connects without TLS.

@@ -122,6 +122,7 @@ async fn connection(
         let config = &server.transport.shared.core.config;
         (config.read_timeout, config.write_timeout)
     };
+    let outdated = acceptor.outdated();
     let accepted = tokio::select! {
         accepted = acceptor.accept(stream, remote) => accepted,
         _ = stopped.wait_for(|stop| *stop) => return,
@@ -149,10 +150,12 @@ async fn connection(
         // The code that used the connection reports its end.
         _ = conn.as_mut() => return,
         _ = stopping => {}
+        () = outdated => {}
     }
+    // The sender closes a stream between two writes, so no message is lost.
     if !state.is_silent() {
         conn.as_mut().graceful_shutdown();
-        let _ = conn.await;
+        let _ = tokio::time::timeout(LINGER, conn).await;
     }
 }
 

@@ -1,10 +1,9 @@
 //! Certificate checks that etcd adds to the validity check: allowed names and revocation.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use crate::error::TlsError;
-use crate::load;
+use crate::load::{self, Revoked};
 use crate::x509::{Certificate, Names};
 
 /// Returns the common name of the first certificate in a file; empty if it has none.
@@ -15,6 +14,19 @@ pub fn common_name(path: &str) -> Result<String, TlsError> {
     let bytes = load::read(path)?;
     let chain = load::chain(path, &bytes)?;
     Ok(Certificate::names_in(&chain[0]).common_name)
+}
+
+/// Returns the common name of the CA that has signed the first certificate in a file.
+///
+/// # Errors
+/// The same as for [`common_name`].
+pub fn issuer_name(path: &str) -> Result<String, TlsError> {
+    let chain = load::chain(path, &load::read(path)?)?;
+    let certificate = Certificate::parse(&chain[0]).map_err(|what| TlsError::InvalidFile {
+        what: what.to_owned(),
+        path: path.to_owned(),
+    })?;
+    Ok(certificate.issuer_common_name())
 }
 
 /// The allowed names. A certificate needs at least one of them.
@@ -51,8 +63,9 @@ impl AllowList {
     }
 }
 
-/// Returns the error for a certificate if its serial number is revoked.
-pub(crate) fn revoked(serials: &BTreeSet<Vec<u8>>, certificate: &Certificate) -> Option<String> {
+/// Returns the error for a certificate if its issuer has revoked its serial number.
+pub(crate) fn revoked(lists: &Revoked, certificate: &Certificate) -> Option<String> {
+    let serials = lists.get(&certificate.issuer)?;
     serials.contains(&certificate.serial).then(|| {
         let digits = certificate.serial.iter().map(|byte| format!("{byte:02x}"));
         let serial: String = digits.collect();

@@ -113,21 +113,40 @@ pub fn check_versions_and_suites(min: &str, max: &str, suites: &[String]) -> Res
     Ok(())
 }
 
-/// Finds cipher suites by name. TLS 1.3 suites are omitted.
+/// Returns the suites in a list that etcd supports and Ferrite does not.
+fn not_offered(names: &[String]) -> Vec<&str> {
+    let names = names.iter().map(String::as_str);
+    names.filter(|name| NOT_OFFERED.contains(name)).collect()
+}
+
+/// Returns the warning for a list that has suites which Ferrite does not offer, beside others.
+#[must_use]
+pub fn suites_warning(names: &[String]) -> Option<String> {
+    let left_out = not_offered(names);
+    (!left_out.is_empty() && left_out.len() < names.len()).then(|| {
+        format!(
+            "these cipher suites are not offered, because they lack forward secrecy or authenticated encryption: {}",
+            left_out.join(", ")
+        )
+    })
+}
+
+/// Finds cipher suites by name. TLS 1.3 suites are omitted, and so are those that Ferrite does not offer.
 fn suites(names: &[String]) -> Result<Vec<CipherSuite>, TlsError> {
     let mut found = Vec::new();
     for name in names {
         if let Some((_, suite)) = SUITES.iter().find(|(known, _)| known == name) {
             found.push(*suite);
-        } else if NOT_OFFERED.contains(&name.as_str()) {
-            let known: Vec<&str> = SUITES.iter().take(6).map(|(name, _)| *name).collect();
-            return Err(TlsError::SuiteNotOffered {
-                name: name.clone(),
-                known: known.join(", "),
-            });
-        } else if !SUITES_OF_13.contains(&name.as_str()) {
+        } else if !SUITES_OF_13.iter().chain(NOT_OFFERED).any(|it| it == name) {
             return Err(TlsError::UnknownSuite(name.clone()));
         }
+    }
+    if not_offered(names).len() == names.len() {
+        let known: Vec<&str> = SUITES.iter().take(6).map(|(name, _)| *name).collect();
+        return Err(TlsError::NoSuiteOffered {
+            names: names.join(", "),
+            known: known.join(", "),
+        });
     }
     Ok(found)
 }
@@ -212,8 +231,11 @@ mod tests {
         assert_eq!(error.to_string(), r#"unexpected TLS cipher suite "x""#);
         for name in NOT_OFFERED {
             let error = provider(&[name]).expect_err("lacking").to_string();
-            let refusal = format!("TLS cipher suite {name:?} is not offered by Ferrite");
+            let refusal = format!("none of the TLS cipher suites {name} is offered");
             assert!(error.starts_with(&refusal), "{error}");
+            let beside = provider(&[name, SUITES[0].0]).expect("one is left");
+            assert_eq!(beside.cipher_suites.len(), 4, "{name}");
+            assert!(provider(&[name, SUITES[0].0, "x"]).is_err());
         }
         // Every name in the table must belong to a suite that the provider supports.
         for (name, _) in SUITES {

@@ -15,24 +15,16 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_rustls::TlsConnector;
 
-use crate::check::AllowList;
 use crate::error::TlsError;
 use crate::failure::reworded;
+use crate::files::{Files, Paths};
 use crate::info::TlsInfo;
-use crate::load::CaCerts;
+use crate::secret::{Port, Trust};
 use crate::verify::{ServerVerifier, ServerVerifierConfig, VerifyFailure};
-use crate::{cipher_suites, go_errors, load};
+use crate::{cipher_suites, go_errors};
 
 /// Bytes that one system call reads. The TLS library would ask for a quarter of a record at a time.
 const READ_BYTES: usize = 32 << 10;
-
-/// Content of the files when they were last read successfully. Does not implement `Debug`, because it contains a
-/// private key.
-#[derive(Default, PartialEq, Eq)]
-struct Files {
-    pair: Option<(Vec<u8>, Vec<u8>)>,
-    ca_certs: Option<Vec<u8>>,
-}
 
 #[derive(Clone)]
 struct Material {
@@ -65,7 +57,7 @@ impl ClientTls {
             info.check()?;
         }
         let provider = Arc::new(cipher_suites::provider(&info.cipher_suites)?);
-        let files = read_files(info)?;
+        let files = Files::read(info, client_cert_paths(info))?;
         let material = make(info, &provider, &files)?;
         Ok(ClientTls {
             info: info.clone(),
@@ -91,12 +83,19 @@ impl ClientTls {
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| refused(format!("x509: no certificate can be valid for {host:?}")))?;
         let failure = Arc::new(VerifyFailure::default());
+        let material = self.current();
+        let rules = Arc::clone(&material.rules);
         let config = self
-            .config(host, &failure)
+            .config(material, host, &failure)
             .map_err(|error| refused(error.to_string()))?;
         let io = BufReader::with_capacity(READ_BYTES, io);
         match TlsConnector::from(Arc::new(config)).connect(name, io).await {
             Ok(stream) => Ok(ClientStream {
+                trust: self.info.secret.as_ref().and_then(|secret| {
+                    (secret.holder.port() == Port::Peer).then_some(())?;
+                    let leaf = stream.get_ref().1.peer_certificates()?.first()?;
+                    secret.trust_in(&rules.trusted.secret_cas, leaf)
+                }),
                 stream: Box::new(stream),
                 has_read: false,
             }),
@@ -107,8 +106,12 @@ impl ClientTls {
         }
     }
 
-    fn config(&self, host: &str, failure: &Arc<VerifyFailure>) -> Result<ClientConfig, TlsError> {
-        let material = self.current();
+    fn config(
+        &self,
+        material: Material,
+        host: &str,
+        failure: &Arc<VerifyFailure>,
+    ) -> Result<ClientConfig, TlsError> {
         let verifier = ServerVerifier {
             rules: material.rules,
             host: host.to_owned(),
@@ -133,7 +136,7 @@ impl ClientTls {
 
     fn current(&self) -> Material {
         let mut loaded = self.loaded.lock();
-        let fresh = read_files(&self.info).and_then(|files| {
+        let fresh = Files::read(&self.info, client_cert_paths(&self.info)).and_then(|files| {
             if files != loaded.0 {
                 let material = make(&self.info, &self.provider, &files)?;
                 *loaded = (files, material);
@@ -155,7 +158,7 @@ impl ClientTls {
 }
 
 /// Returns the paths of the client certificate and its key.
-fn client_cert_paths(info: &TlsInfo) -> (&str, &str) {
+fn client_cert_paths(info: &TlsInfo) -> Paths<'_> {
     if info.client_cert_file.is_empty() {
         (&info.cert_file, &info.key_file)
     } else {
@@ -163,50 +166,12 @@ fn client_cert_paths(info: &TlsInfo) -> (&str, &str) {
     }
 }
 
-fn read_files(info: &TlsInfo) -> Result<Files, TlsError> {
-    let (cert, key) = client_cert_paths(info);
-    Ok(Files {
-        pair: if cert.is_empty() {
-            None
-        } else {
-            Some((load::read(cert)?, load::read(key)?))
-        },
-        ca_certs: match info.trusted_ca_file.as_str() {
-            "" => None,
-            path => Some(load::read(path)?),
-        },
-    })
-}
-
-fn make(
-    info: &TlsInfo,
-    provider: &Arc<CryptoProvider>,
-    files: &Files,
-) -> Result<Material, TlsError> {
-    let (cert_path, key_path) = client_cert_paths(info);
-    let key = match &files.pair {
-        Some((cert, key)) => Some(Arc::new(load::certified_key(
-            provider,
-            (cert_path, cert),
-            (key_path, key),
-        )?)),
-        None => None,
-    };
-    let skip = info.insecure_skip_verify || info.self_signed;
-    let ca_certs = match &files.ca_certs {
-        Some(bytes) => Arc::new(load::parse_cas(&info.trusted_ca_file, bytes)?),
-        None => Arc::new(CaCerts::System),
-    };
-    let allowed = AllowList {
-        common_names: info.allowed_cns.clone(),
-        hostnames: info.allowed_hostnames.clone(),
-    };
+fn make(info: &TlsInfo, provider: &CryptoProvider, files: &Files) -> Result<Material, TlsError> {
     Ok(Material {
-        key,
+        key: files.key(info, client_cert_paths(info), provider)?,
         rules: Arc::new(ServerVerifierConfig {
-            ca_certs,
-            allowed,
-            skip,
+            trusted: files.trusted(info)?,
+            skip: info.insecure_skip_verify || info.self_signed,
         }),
     })
 }
@@ -221,6 +186,8 @@ pub struct ClientStream<IO: AsyncRead + AsyncWrite + Unpin> {
     stream: Box<tokio_rustls::client::TlsStream<BufReader<IO>>>,
     /// Whether any data has been read.
     has_read: bool,
+    /// Set between members, if the cluster secret has signed the certificate of the server. A tool leaves the closing to its member.
+    trust: Option<Trust>,
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> Drop for ClientStream<IO> {
@@ -236,6 +203,17 @@ pub(crate) fn send_close_notify<S: AsyncWrite + Unpin>(stream: &mut S) {
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> ClientStream<IO> {
+    /// No byte passes once the secret of the server is dropped.
+    fn check_trust(&mut self) -> io::Result<()> {
+        match self.trust.as_mut().is_some_and(Trust::has_ended) {
+            true => Err(io::Error::new(
+                io::ErrorKind::ConnectionAborted,
+                "tls: the cluster secret of the server is dropped",
+            )),
+            false => Ok(()),
+        }
+    }
+
     /// A server that rejects us closes while we still write. Until something was read, report such a write as
     /// successful: the next read returns the server's alert.
     fn defer_write_error<T>(
@@ -276,6 +254,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for ClientStream<IO> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        self.check_trust()?;
         let result = with_go_message(Pin::new(&mut self.stream).poll_read(cx, buf));
         self.has_read |= result.is_ready();
         result
@@ -288,6 +267,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<IO> {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.check_trust()?;
         let result = Pin::new(&mut self.stream).poll_write(cx, buf);
         self.defer_write_error(cx, result, buf.len())
     }
@@ -306,6 +286,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<IO> {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.check_trust()?;
         let result = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
         let all = bufs.iter().map(|buf| buf.len()).sum();
         self.defer_write_error(cx, result, all)

@@ -50,6 +50,9 @@ pub enum TlsError {
     /// A CA file contains no certificate, so every peer would be rejected.
     #[error("tls: no certificate of a CA in {0}")]
     NoCa(String),
+    /// The value of the flag is a cluster secret.
+    #[error("--cluster-secret-file takes the path of a file, and not the secret itself")]
+    SecretAsPath,
     /// The name of a TLS version is unknown.
     #[error("unexpected TLS version {0:?} (must be one of: TLS1.2, TLS1.3)")]
     Version(String),
@@ -67,13 +70,13 @@ pub enum TlsError {
     /// The cipher suite is unknown.
     #[error("unexpected TLS cipher suite {0:?}")]
     UnknownSuite(String),
-    /// The cipher suite exists in etcd, but Ferrite does not support it.
+    /// The cipher suites exist in etcd, but Ferrite supports none of them.
     #[error(
-        "TLS cipher suite {name:?} is not offered by Ferrite, which has forward-secret suites with authenticated encryption only: {known}"
+        "none of the TLS cipher suites {names} is offered by Ferrite, which has forward-secret suites with authenticated encryption only: {known}"
     )]
-    SuiteNotOffered {
-        /// The name from the flag.
-        name: String,
+    NoSuiteOffered {
+        /// The names from the flag.
+        names: String,
         /// The supported names.
         known: String,
     },

@@ -52,6 +52,10 @@ pub fn examine(
     used: &CertUsage,
     now: UnixTime,
 ) -> Result<Vec<CertReport>, TlsError> {
+    // The certificates of the cluster secret have no file, and no fault.
+    if info.cert_file.is_empty() {
+        return Ok(Vec::new());
+    }
     let dialing = &info.client_cert_file;
     let own_pair = !dialing.is_empty() && *dialing != info.cert_file;
     let mut usages = vec![Usage::Server];

@@ -4,6 +4,7 @@ use std::fmt;
 
 use crate::cipher_suites::Version;
 use crate::error::TlsError;
+use crate::secret::SecretUse;
 
 /// File paths and options from the flags. The files are read when a listener or client is created, and again at every
 /// handshake.
@@ -41,22 +42,30 @@ pub struct TlsInfo {
     pub insecure_skip_verify: bool,
     /// The certificate is self-signed by this member, so peers cannot verify it.
     pub self_signed: bool,
+    /// The cluster secret. Its CAs are trusted beside the others, and it signs the certificate if no file has one.
+    pub secret: Option<SecretUse>,
 }
 
 impl TlsInfo {
-    /// Whether neither certificate nor key is set.
+    /// Whether there is no certificate to show.
     pub fn is_empty(&self) -> bool {
-        self.cert_file.is_empty() && self.key_file.is_empty()
+        !self.has_files() && self.secret.is_none()
+    }
+
+    /// Whether a certificate or a key is set.
+    pub fn has_files(&self) -> bool {
+        !self.cert_file.is_empty() || !self.key_file.is_empty()
     }
 
     /// Whether clients must present a certificate.
     pub fn asks_for_certificates(&self) -> bool {
-        self.client_cert_auth || !self.trusted_ca_file.is_empty()
+        self.client_cert_auth || !self.trusted_ca_file.is_empty() || self.secret.is_some()
     }
 
     /// Checks for invalid combinations.
     pub(crate) fn check(&self) -> Result<(), TlsError> {
-        if self.cert_file.is_empty() || self.key_file.is_empty() {
+        let needs_files = self.has_files() || self.secret.is_none();
+        if needs_files && (self.cert_file.is_empty() || self.key_file.is_empty()) {
             return Err(TlsError::IncompleteKeyPair {
                 key: self.key_file.clone(),
                 cert: self.cert_file.clone(),

@@ -1,10 +1,9 @@
 //! Loads certificates, keys, CAs and certificate revocation lists from files.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use rustls::DistinguishedName;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{PemObject, SectionKind};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -13,12 +12,13 @@ use x509_parser::prelude::FromDer;
 use x509_parser::revocation_list::CertificateRevocationList;
 
 use crate::error::TlsError;
-use crate::short_rsa::ShortRsaKey;
+use crate::short_rsa::{ShortRsaKey, rsa_parts};
 use crate::x509::Certificate;
 
 const MALFORMED_PEM: &str = "tls: malformed PEM data";
 const INDENTED_PEM: &str =
     "tls: the PEM data is indented: remove the white space at the beginning of its lines";
+const MANY_PRIMES: &str = "tls: the RSA key has more than two primes, which is not supported: make a key with two primes, and a new certificate for it";
 
 /// Maximum file size. A bundle of all public CAs has about a quarter of it.
 const FILE_MAX: u64 = 1 << 20;
@@ -117,6 +117,9 @@ fn private_key(provider: &CryptoProvider, text: &[u8]) -> Result<Arc<dyn Signing
             });
         }
     };
+    if rsa_parts(&der).is_some_and(|it| it.other_prime_infos.is_some()) {
+        return Err(MANY_PRIMES.to_owned());
+    }
     if let Some(short) = ShortRsaKey::load(&der) {
         return Ok(Arc::new(short));
     }
@@ -167,12 +170,6 @@ impl CaCerts {
             }),
         }
     }
-
-    /// Returns the subjects for the handshake's list of accepted CAs.
-    pub(crate) fn subjects(&self) -> Vec<DistinguishedName> {
-        let subjects = self.certificates().iter().map(Certificate::subject_content);
-        subjects.map(DistinguishedName::in_sequence).collect()
-    }
 }
 
 /// Parses a file of trusted certificates.
@@ -195,9 +192,12 @@ pub(crate) fn parse_cas(path: &str, bytes: &[u8]) -> Result<CaCerts, TlsError> {
     Ok(CaCerts::Given(certificates))
 }
 
-/// Returns the serial numbers in a revocation list. As in etcd, the signature of the list is not checked, because the
+/// The serial numbers that each issuer has revoked. The key is the issuer's name in DER format.
+pub(crate) type Revoked = BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>;
+
+/// Returns the serial numbers in the revocation lists of a file. As in etcd, the signature of the list is not checked, because the
 /// operator provides the file.
-pub(crate) fn revoked_serials(path: &str, bytes: &[u8]) -> Result<BTreeSet<Vec<u8>>, TlsError> {
+pub(crate) fn revoked_serials(path: &str, bytes: &[u8]) -> Result<Revoked, TlsError> {
     let wrong = || TlsError::InvalidFile {
         what: "x509: malformed crl".to_owned(),
         path: path.to_owned(),
@@ -212,13 +212,16 @@ pub(crate) fn revoked_serials(path: &str, bytes: &[u8]) -> Result<BTreeSet<Vec<u
     if lists.is_empty() {
         lists.push(bytes.to_vec());
     }
-    let mut serials = BTreeSet::new();
+    let mut serials = Revoked::new();
     for der in lists {
         let (_, list) = CertificateRevocationList::from_der(&der).map_err(|_| wrong())?;
-        serials.extend(
-            list.iter_revoked_certificates()
-                .map(|one| serial(one.raw_serial())),
-        );
+        serials
+            .entry(list.issuer().as_raw().to_vec())
+            .or_default()
+            .extend(
+                list.iter_revoked_certificates()
+                    .map(|one| serial(one.raw_serial())),
+            );
     }
     Ok(serials)
 }

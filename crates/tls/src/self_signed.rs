@@ -94,7 +94,7 @@ pub fn self_signed(dir: &Path, hosts: &[String], years: u64) -> Result<TlsInfo, 
 }
 
 /// Returns the name or address under which a certificate lists a host; `None` if the text has none.
-fn subject_name(text: &str) -> Option<&str> {
+pub(crate) fn subject_name(text: &str) -> Option<&str> {
     let authority = match ferrite_net::url::split_target(text) {
         (Some(_), rest) => ferrite_net::url::UrlParts::after_scheme(rest).host,
         (None, address) => address,

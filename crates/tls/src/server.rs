@@ -1,6 +1,5 @@
 //! The server side of TLS: handshakes with clients.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::net::IpAddr;
@@ -15,11 +14,12 @@ use rustls::{NamedGroup, ServerConfig};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::LazyConfigAcceptor;
 
-use crate::check::AllowList;
 use crate::error::TlsError;
+use crate::files::{Files, Paths};
 use crate::info::TlsInfo;
-use crate::load::CaCerts;
+use crate::load::Revoked;
 use crate::san::{self, ReverseLookup};
+use crate::secret::Trust;
 use crate::verify::{ClientVerifier, ClientVerifierConfig, VerifyFailure};
 use crate::x509::{Certificate, Names};
 use crate::{cipher_suites, go_errors, key_exchange, load};
@@ -51,6 +51,8 @@ pub struct Accepted<IO> {
     pub stream: ServerStream<IO>,
     /// Common name of the verified client certificate; `None` if no certificate was requested or the name is empty.
     pub common_name: Option<String>,
+    /// Set if the cluster secret has signed that certificate.
+    pub trust: Option<Trust>,
     /// Set if the certificate was compared with the address.
     pub(crate) san_match: Option<Arc<san::Match>>,
 }
@@ -86,15 +88,6 @@ impl Rejected {
     }
 }
 
-/// Content of the files when they were last read successfully. Does not implement `Debug`, because it contains a
-/// private key.
-#[derive(PartialEq, Eq)]
-struct Files {
-    cert: Vec<u8>,
-    key: Vec<u8>,
-    ca_certs: Option<Vec<u8>>,
-}
-
 /// The configuration built from the files.
 #[derive(Clone)]
 struct Material {
@@ -112,7 +105,7 @@ struct Loaded {
 #[derive(Default)]
 struct Crl {
     bytes: Vec<u8>,
-    serials: Option<Arc<BTreeSet<Vec<u8>>>>,
+    serials: Option<Arc<Revoked>>,
 }
 
 /// TLS configuration of a listener. The files are read again at every handshake. If the certificate and key are
@@ -142,7 +135,7 @@ impl ServerTls {
     pub fn new(info: &TlsInfo, protocols: &[&str]) -> Result<Self, TlsError> {
         info.check()?;
         let provider = Arc::new(cipher_suites::provider(&info.cipher_suites)?);
-        let files = read_files(info)?;
+        let files = Files::read(info, paths(info))?;
         let material = make(info, &provider, &files)?;
         if !info.client_cert_file.is_empty() {
             // The listener does not use the client certificate, but an error in it should be reported before the
@@ -163,7 +156,8 @@ impl ServerTls {
             hosts: ferrite_net::HostsFile::default(),
             matches: san::Matches::default(),
         };
-        tls.config(&Arc::default(), &[])?;
+        tls.revoked().transpose()?;
+        tls.config(tls.current(), &Arc::default(), &[])?;
         Ok(tls)
     }
 
@@ -205,7 +199,7 @@ impl ServerTls {
     }
 
     /// Like [`ServerTls::accept`], but also compares the client certificate with the address of the connection,
-    /// unless the flags disable this.
+    /// unless the flags disable this or the cluster secret has signed it.
     ///
     /// # Errors
     /// The same as for [`ServerTls::accept`].
@@ -218,7 +212,7 @@ impl ServerTls {
         IO: AsyncRead + AsyncWrite + Unpin,
     {
         let mut accepted = self.accept(io).await?;
-        if self.info.skip_client_san_verify {
+        if self.info.skip_client_san_verify || accepted.trust.is_some() {
             return Ok(accepted);
         }
         let session = accepted.stream.get_ref().1;
@@ -261,7 +255,9 @@ impl ServerTls {
             .clone_into(server_name);
         let failure = Arc::new(VerifyFailure::default());
         let groups = start.client_hello().named_groups().unwrap_or_default();
-        let config = match self.config(&failure, groups) {
+        let material = self.current();
+        let rules = material.rules.clone();
+        let config = match self.config(material, &failure, groups) {
             Ok(config) => config,
             Err(error) => return Err(Rejected::because(server_name, error.to_string())),
         };
@@ -276,13 +272,16 @@ impl ServerTls {
         match settled {
             Ok(stream) => {
                 let certificates = stream.get_ref().1.peer_certificates();
-                let common_name = certificates
-                    .and_then(|all| all.first())
+                let leaf = certificates.and_then(|all| all.first());
+                let trust = (self.info.secret.as_ref())
+                    .and_then(|it| it.trust_in(&rules?.trusted.secret_cas, leaf?));
+                let common_name = leaf
                     .map(|certificate| Certificate::names_in(certificate).common_name)
                     .filter(|name| !name.is_empty());
                 Ok(Accepted {
                     stream,
                     common_name,
+                    trust,
                     san_match: None,
                 })
             }
@@ -296,10 +295,10 @@ impl ServerTls {
     /// Builds the configuration for one handshake with a client that offers these groups.
     fn config(
         &self,
+        material: Material,
         failure: &Arc<VerifyFailure>,
         groups: &[NamedGroup],
     ) -> Result<ServerConfig, TlsError> {
-        let material = self.current();
         let provider = key_exchange::in_order_of_client(&self.provider, groups);
         let builder = ServerConfig::builder_with_provider(Arc::new(provider))
             .with_protocol_versions(&cipher_suites::versions(
@@ -334,7 +333,7 @@ impl ServerTls {
     }
 
     fn refresh(&self, loaded: &mut Loaded) -> Result<(), TlsError> {
-        let files = read_files(&self.info)?;
+        let files = Files::read(&self.info, paths(&self.info))?;
         if files == loaded.files {
             return Ok(());
         }
@@ -369,7 +368,7 @@ impl ServerTls {
     }
 
     /// Returns the revoked serial numbers, or `None` without a revocation list.
-    fn revoked(&self) -> Option<Result<Arc<BTreeSet<Vec<u8>>>, TlsError>> {
+    fn revoked(&self) -> Option<Result<Arc<Revoked>, TlsError>> {
         let path = &self.info.crl_file;
         if path.is_empty() {
             return None;
@@ -415,42 +414,17 @@ where
     let _over = tokio::time::timeout(DRAIN_TIMEOUT, read).await;
 }
 
-fn read_files(info: &TlsInfo) -> Result<Files, TlsError> {
-    Ok(Files {
-        cert: load::read(&info.cert_file)?,
-        key: load::read(&info.key_file)?,
-        ca_certs: match info.trusted_ca_file.as_str() {
-            "" => None,
-            path => Some(load::read(path)?),
-        },
-    })
+fn paths(info: &TlsInfo) -> Paths<'_> {
+    (&info.cert_file, &info.key_file)
 }
 
-fn make(
-    info: &TlsInfo,
-    provider: &Arc<CryptoProvider>,
-    files: &Files,
-) -> Result<Material, TlsError> {
-    let key = load::certified_key(
-        provider,
-        (&info.cert_file, &files.cert),
-        (&info.key_file, &files.key),
-    )?;
-    let rules = if info.asks_for_certificates() {
-        let cas = match &files.ca_certs {
-            Some(bytes) => Arc::new(load::parse_cas(&info.trusted_ca_file, bytes)?),
-            None => Arc::new(CaCerts::System),
-        };
-        let allowed = AllowList {
-            common_names: info.allowed_cns.clone(),
-            hostnames: info.allowed_hostnames.clone(),
-        };
-        Some(Arc::new(ClientVerifierConfig::new(cas, allowed)))
-    } else {
-        None
-    };
+fn make(info: &TlsInfo, provider: &CryptoProvider, files: &Files) -> Result<Material, TlsError> {
+    let key = files.key(info, paths(info), provider)?;
     Ok(Material {
-        key: Arc::new(key),
-        rules,
+        key: key.ok_or_else(|| TlsError::Library("a listener needs a certificate".into()))?,
+        rules: match info.asks_for_certificates() {
+            true => Some(Arc::new(ClientVerifierConfig::new(files.trusted(info)?))),
+            false => None,
+        },
     })
 }

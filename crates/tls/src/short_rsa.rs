@@ -38,21 +38,26 @@ impl fmt::Debug for ShortRsaKey {
     }
 }
 
+/// Returns the numbers of a key, or `None` if it is no RSA key.
+pub(crate) fn rsa_parts<'a>(der: &'a PrivateKeyDer<'_>) -> Option<RsaPrivateKeyRef<'a>> {
+    let pkcs1 = match der {
+        PrivateKeyDer::Pkcs1(der) => der.secret_pkcs1_der(),
+        PrivateKeyDer::Pkcs8(der) => {
+            let info = PrivateKeyInfoRef::from_der(der.secret_pkcs8_der()).ok()?;
+            info.algorithm
+                .assert_algorithm_oid(rsa::pkcs1::ALGORITHM_OID)
+                .ok()?;
+            info.private_key.as_bytes()
+        }
+        _ => return None,
+    };
+    RsaPrivateKeyRef::from_der(pkcs1).ok()
+}
+
 impl ShortRsaKey {
     /// Loads a key; returns `None` for other types and lengths.
     pub(crate) fn load(der: &PrivateKeyDer<'_>) -> Option<Self> {
-        let pkcs1 = match der {
-            PrivateKeyDer::Pkcs1(der) => der.secret_pkcs1_der(),
-            PrivateKeyDer::Pkcs8(der) => {
-                let info = PrivateKeyInfoRef::from_der(der.secret_pkcs8_der()).ok()?;
-                info.algorithm
-                    .assert_algorithm_oid(rsa::pkcs1::ALGORITHM_OID)
-                    .ok()?;
-                info.private_key.as_bytes()
-            }
-            _ => return None,
-        };
-        let parts = RsaPrivateKeyRef::from_der(pkcs1).ok()?;
+        let parts = rsa_parts(der)?;
         let number = |digits: UintRef<'_>| BoxedUint::from_be_slice_vartime(digits.as_bytes());
         let modulus = number(parts.modulus);
         if !(RSA_BITS_MIN..RSA_BITS_SHORT).contains(&(modulus.bit_width() as usize)) {

@@ -3,7 +3,6 @@
 //! Each handshake has its own verifier, which keeps the reason for a rejection, in Go's wording, and the names of the
 //! rejected certificate.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -16,7 +15,8 @@ use crate::check::{self, AllowList};
 use crate::error::TlsError;
 use crate::failure::Failure;
 use crate::handshake::{self, Version};
-use crate::load::CaCerts;
+use crate::load::{CaCerts, Revoked};
+use crate::secret::SecretCas;
 use crate::x509::{self, Certificate, Names, PublicKey, Purpose, Refusal, Usage};
 
 /// etcd's error for a certificate without an allowed name.
@@ -66,22 +66,56 @@ impl Presented {
     }
 }
 
+/// The certificates that one side accepts.
+#[derive(Debug)]
+pub(crate) struct Trusted {
+    pub(crate) ca_certs: CaCerts,
+    pub(crate) secret_cas: SecretCas,
+    /// Restricts the certificates of `ca_certs`.
+    pub(crate) allowed: AllowList,
+}
+
+impl Trusted {
+    /// Verifies a chain, and returns whether its names are allowed. Every holder of the secret can sign any name, so the names in
+    /// its certificates are not compared.
+    fn verify(&self, presented: &Presented, purpose: Purpose<'_>) -> Result<bool, Refusal> {
+        let leaf = &presented.leaf;
+        if let Some(ca) = self.secret_cas.issuer_of(leaf) {
+            let purpose = Purpose {
+                host: None,
+                ..purpose
+            };
+            return x509::verify(leaf, &[], std::slice::from_ref(ca), purpose).map(|()| true);
+        }
+        x509::verify(
+            leaf,
+            &presented.intermediates,
+            self.ca_certs.certificates(),
+            purpose,
+        )?;
+        let is_allowed = self.allowed.permits(&leaf.names);
+        if !is_allowed {
+            self.allowed.log_rejected(&leaf.names);
+        }
+        Ok(is_allowed)
+    }
+}
+
 /// Settings shared by the verifiers of one listener.
 #[derive(Debug)]
 pub(crate) struct ClientVerifierConfig {
-    ca_certs: Arc<CaCerts>,
+    pub(crate) trusted: Trusted,
     /// Subjects of the trusted CAs, which clients receive as a hint.
     subjects: Vec<DistinguishedName>,
-    allowed: AllowList,
 }
 
 impl ClientVerifierConfig {
-    pub(crate) fn new(ca_certs: Arc<CaCerts>, allowed: AllowList) -> Self {
-        let subjects = ca_certs.subjects();
+    pub(crate) fn new(trusted: Trusted) -> Self {
+        let cas = (trusted.ca_certs.certificates().iter()).chain(&trusted.secret_cas.0);
+        let subjects = cas.map(|it| DistinguishedName::in_sequence(it.subject_content()));
         ClientVerifierConfig {
-            ca_certs,
-            subjects,
-            allowed,
+            subjects: subjects.collect(),
+            trusted,
         }
     }
 }
@@ -90,7 +124,7 @@ impl ClientVerifierConfig {
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
     pub(crate) rules: Arc<ClientVerifierConfig>,
-    pub(crate) revoked: Option<Result<Arc<BTreeSet<Vec<u8>>>, TlsError>>,
+    pub(crate) revoked: Option<Result<Arc<Revoked>, TlsError>>,
     pub(crate) failure: Arc<VerifyFailure>,
 }
 
@@ -105,7 +139,6 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let rules = &self.rules;
         let refuse = |text: String, error: Error| {
             self.failure.record(text, end_entity);
             Err(error)
@@ -122,21 +155,20 @@ impl ClientCertVerifier for ClientVerifier {
             host: None,
             now,
         };
-        let (leaf, roots) = (&presented.leaf, rules.ca_certs.certificates());
-        if let Err(refusal) = x509::verify(leaf, &presented.intermediates, roots, purpose) {
-            let text = format!("tls: failed to verify certificate: {refusal}");
-            let error = match refusal {
-                Refusal::UnknownAuthority(_) => {
-                    Error::InvalidCertificate(CertificateError::UnknownIssuer)
-                }
-                Refusal::Expired(_) => Error::InvalidCertificate(CertificateError::Expired),
-                _ => BAD_CERTIFICATE,
-            };
-            return refuse(text, error);
-        }
-        if !rules.allowed.permits(&leaf.names) {
-            rules.allowed.log_rejected(&leaf.names);
-            return refuse(NOT_ALLOWED.to_owned(), BAD_CERTIFICATE);
+        match self.rules.trusted.verify(&presented, purpose) {
+            Ok(true) => {}
+            Ok(false) => return refuse(NOT_ALLOWED.to_owned(), BAD_CERTIFICATE),
+            Err(refusal) => {
+                let text = format!("tls: failed to verify certificate: {refusal}");
+                let error = match refusal {
+                    Refusal::UnknownAuthority(_) => {
+                        Error::InvalidCertificate(CertificateError::UnknownIssuer)
+                    }
+                    Refusal::Expired(_) => Error::InvalidCertificate(CertificateError::Expired),
+                    _ => BAD_CERTIFICATE,
+                };
+                return refuse(text, error);
+            }
         }
         match &self.revoked {
             None => {}
@@ -146,7 +178,7 @@ impl ClientCertVerifier for ClientVerifier {
                 return refuse(error.to_string(), Error::InvalidCertificate(unknown));
             }
             Some(Ok(serials)) => {
-                let mut all = std::iter::once(leaf).chain(&presented.intermediates);
+                let mut all = std::iter::once(&presented.leaf).chain(&presented.intermediates);
                 if let Some(text) = all.find_map(|presented| check::revoked(serials, presented)) {
                     let revoked = CertificateError::Revoked;
                     return refuse(text, Error::InvalidCertificate(revoked));
@@ -182,8 +214,7 @@ impl ClientCertVerifier for ClientVerifier {
 /// Settings shared by the verifiers of one client.
 #[derive(Debug)]
 pub(crate) struct ServerVerifierConfig {
-    pub(crate) ca_certs: Arc<CaCerts>,
-    pub(crate) allowed: AllowList,
+    pub(crate) trusted: Trusted,
     /// Accept every certificate.
     pub(crate) skip: bool,
 }
@@ -204,8 +235,8 @@ impl ServerVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Failure> {
-        let rules = &self.rules;
-        if rules.skip {
+        let rules = &self.rules.trusted;
+        if self.rules.skip {
             // The names in an unverified certificate prove nothing, so it is rejected if only some names are allowed.
             return if rules.allowed.is_unrestricted() {
                 Ok(())
@@ -223,13 +254,10 @@ impl ServerVerifier {
             host: Some(&self.host),
             now,
         };
-        let (leaf, roots) = (&presented.leaf, rules.ca_certs.certificates());
-        x509::verify(leaf, &presented.intermediates, roots, purpose)?;
-        if !rules.allowed.permits(&leaf.names) {
-            rules.allowed.log_rejected(&leaf.names);
-            return Err(NOT_ALLOWED.to_owned().into());
+        match rules.verify(&presented, purpose)? {
+            true => Ok(()),
+            false => Err(NOT_ALLOWED.to_owned().into()),
         }
-        Ok(())
     }
 }
 

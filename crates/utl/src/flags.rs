@@ -1,7 +1,7 @@
 //! The flags that several groups of commands have.
 
 use ferrite_cli::flags::{Flag, Kind, flag, text};
-pub use ferrite_client::flags::{CACERT, CERT, INSECURE, KEY, USER};
+pub use ferrite_client::flags::{CACERT, CERT, INSECURE, KEY, SECRET, USER};
 
 // The connection to a running cluster.
 pub const ENDPOINTS: Flag = ferrite_client::flags::ENDPOINTS.with_help(
@@ -9,7 +9,7 @@ pub const ENDPOINTS: Flag = ferrite_client::flags::ENDPOINTS.with_help(
 );
 
 /// Flags that can also be set by a variable `ETCDCTL_…`.
-pub static CONNECTION: [Flag; 6] = [CACERT, CERT, ENDPOINTS, INSECURE, KEY, USER];
+pub static CONNECTION: [Flag; 7] = [CACERT, CERT, SECRET, ENDPOINTS, INSECURE, KEY, USER];
 
 // The member that a restore creates.
 pub const DATA_DIR: Flag = text("data-dir", "directory to create; <name>.etcd if not set");

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ferrite_client::tls::ClientTls;
+use ferrite_client::tls::secret::{self, Holder, SecretFile, SecretUse};
+use ferrite_client::tls::{ClientTls, TlsInfo};
 use ferrite_client::{Client, Config, pb};
 use ferrite_conditions::{Link, Relays, SlowDisk};
 use ferrite_launch::{MemberSpec, bootstrap_flags, loopback_url};
@@ -36,6 +37,7 @@ pub struct Builder {
     data_from: Vec<Option<PathBuf>>,
     encrypted_peers: bool,
     tls: Option<Arc<ClientTls>>,
+    secret: Option<Arc<tempfile::TempPath>>,
     variables: Vec<(String, String)>,
     descriptors: Option<u64>,
     relay_delay: Option<Duration>,
@@ -145,6 +147,32 @@ impl Builder {
     pub fn encrypted_clients(mut self, tls: Arc<ClientTls>) -> Self {
         self.tls = Some(tls);
         self
+    }
+
+    /// Gives the members of Ferrite and the witnesses one [`Cluster::secret_file`], and all members `https://` URLs. The kit's own
+    /// clients are root.
+    ///
+    /// # Panics
+    /// If the file cannot be written.
+    #[must_use]
+    pub fn cluster_secret(mut self) -> Self {
+        let file = tempfile::NamedTempFile::new()
+            .expect("a temporary file")
+            .into_temp_path();
+        let text = secret::generate().expect("a secret");
+        std::fs::write(&file, text + "\n").expect("the secret is written");
+        let path = file.display().to_string();
+        let flag = format!("--cluster-secret-file={path}");
+        let kinds = [ServerKind::Ferrite, ServerKind::Witness];
+        self.extra
+            .extend(kinds.map(|kind| (Some(kind), flag.clone())));
+        let info = TlsInfo {
+            secret: Some(SecretUse::new(&SecretFile::new(&path), Holder::Root)),
+            ..TlsInfo::default()
+        };
+        self.secret = Some(Arc::new(file));
+        let tls = ClientTls::new(&info, &["h2"]).expect("a usable secret");
+        self.encrypted_peers().encrypted_clients(Arc::new(tls))
     }
 
     /// Connects the members through [`Cluster::relays`] without a delay.
@@ -279,6 +307,7 @@ impl Builder {
             members,
             dir,
             tls: self.tls,
+            secret: self.secret,
             relays,
             _ports: ports,
         }
@@ -319,6 +348,7 @@ pub struct Cluster {
     members: Vec<Member>,
     dir: tempfile::TempDir,
     tls: Option<Arc<ClientTls>>,
+    secret: Option<Arc<tempfile::TempPath>>,
     relays: Option<Relays>,
     _ports: Ports,
 }
@@ -339,12 +369,22 @@ impl Cluster {
             data_from: Vec::new(),
             encrypted_peers: false,
             tls: None,
+            secret: None,
             variables: Vec::new(),
             descriptors: None,
             relay_delay: None,
             sync_time: None,
             has_faulty_reads: false,
         }
+    }
+
+    /// The file of the cluster secret.
+    ///
+    /// # Panics
+    /// Without [`Builder::cluster_secret`].
+    #[must_use]
+    pub fn secret_file(&self) -> &Path {
+        self.secret.as_deref().expect("a cluster secret")
     }
 
     /// The member with this index.

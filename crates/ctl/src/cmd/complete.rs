@@ -48,7 +48,8 @@ fn values(flag: Option<&'static Flag>, typed: &str) -> Answer {
     let Some(flag) = flag else { return NOTHING };
     match flag.name {
         "cacert" | "cert" | "key" | "dest-cacert" | "dest-cert" | "dest-key" => FILES,
-        "data-dir" | "program" => FILES,
+        "cluster-secret-file" | "dest-cluster-secret-file" => FILES,
+        "data-dir" | "dir" | "program" => FILES,
         "context" => contexts(typed),
         "window" => fixed(&["hour", "minute"], typed),
         "consistency" => fixed(&["l", "s"], typed),

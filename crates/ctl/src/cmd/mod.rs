@@ -21,6 +21,7 @@ pub mod mirror;
 pub mod orders;
 pub mod playground;
 pub mod role;
+pub mod secret;
 pub mod snapshot;
 pub mod top;
 pub mod txn;

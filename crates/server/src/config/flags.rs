@@ -615,6 +615,20 @@ pub const FLAGS: &[Flag] = &[
         "Idle time after which a simple token expires, in seconds.",
     ),
     flag(
+        "cluster-secret-file",
+        Kind::Text,
+        "",
+        SECURITY,
+        "File with the output of \"etcdctl cluster secret\". The member makes its own certificates from it, and requires certificates on both ports.",
+    ),
+    flag(
+        "tls-san",
+        Kind::Text,
+        "",
+        SECURITY,
+        "Further host names and addresses for the certificates of --cluster-secret-file, separated by commas.",
+    ),
+    flag(
         "cert-file",
         Kind::Text,
         "",
@@ -976,7 +990,7 @@ pub const FLAGS: &[Flag] = &[
         Kind::Text,
         "",
         MEMBER,
-        "Configuration file (YAML or JSON). If set, other flags and environment variables are ignored.",
+        "Configuration file (YAML or JSON). If set, other flags and environment variables are ignored; those for TLS must agree with the file.",
     ),
     flag(
         "version",

@@ -10,6 +10,7 @@ pub mod file;
 pub mod flag_docs;
 pub mod flags;
 pub mod http;
+pub mod ignored_tls;
 mod join;
 pub mod limits_file;
 pub mod listeners;
@@ -20,6 +21,7 @@ pub mod proxy_flags;
 pub mod spans;
 mod successors;
 pub mod tls;
+pub mod tls_rule;
 pub mod urls;
 pub mod values;
 pub mod yaml;
@@ -69,8 +71,8 @@ const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 /// Used for `--compaction-batch-limit=0`.
 const COMPACTION_BATCH_LIMIT: usize = 1_000;
 const HOUR_NANOS: i64 = 3_600_000_000_000;
-/// Default URLs advertised to members and to clients.
-const ADVERTISED_DEFAULTS: [&str; 2] = ["http://localhost:2380", "http://localhost:2379"];
+/// The flags of the URLs that are advertised to members and to clients.
+const ADVERTISED_FLAGS: [&str; 2] = ["initial-advertise-peer-urls", "advertise-client-urls"];
 /// Maximum election timeout in milliseconds.
 const ELECTION_MAX_MS: u64 = 50_000;
 
@@ -161,6 +163,7 @@ pub fn read(
     let max_learners = usize::try_from(max_learners)
         .map_err(|_| format!("--max-learners must be 0 or more (set to {max_learners})"))?;
     join::check_empty(values)?;
+    tls_rule::check(values)?;
     let mut urls = Addresses::read(values, &mut warnings)?;
     check_cluster_state(values)?;
     check_election_timeout(values)?;
@@ -186,7 +189,7 @@ pub fn read(
             (&mut urls.peer, &urls.listen_peer),
             (&mut urls.client, &urls.listen_client),
         ],
-        join::is_on(values),
+        values,
         default_host,
     );
     match advertised {
@@ -203,7 +206,7 @@ pub fn read(
     }
     warnings.extend(urls.peer.iter().filter_map(Url::peer_warning));
     let (tokens, bcrypt_cost) = authentication(values, &mut warnings)?;
-    let tls = tls::read(values)?;
+    let tls = tls::read(values)?.with_secret(values, &urls.peer, &urls.client)?;
     let tracing =
         spans::Settings::read(values, &ferrite_cli::environment::variable, &mut warnings)?;
     let local_address = features
@@ -383,6 +386,7 @@ fn warn_about_values(values: &Values, warnings: &mut Vec<String>) {
     if quota_bytes(values).is_some_and(|bytes| bytes > QUOTA_ADVISED_BYTES) {
         warnings.push("quota-backend-bytes is above 20 GiB, the largest database with which Ferrite is tested".into());
     }
+    warnings.extend(ferrite_tls::suites_warning(&values.list("cipher-suites")));
     if values.is_set("max-snapshots") {
         warnings
             .push("--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.".into());
@@ -569,11 +573,11 @@ fn local_address(peer_urls: &[Url]) -> Option<IpAddr> {
 /// if it was used.
 fn advertise_default_host(
     sides: [(&mut Vec<Url>, &[Url]); 2],
-    joins: bool,
+    values: &Values,
     default_host: impl Fn() -> std::io::Result<IpAddr>,
 ) -> std::io::Result<Option<IpAddr>> {
-    let mut used = None;
-    for ((advertised, listened), default) in sides.into_iter().zip(ADVERTISED_DEFAULTS) {
+    let (joins, mut used) = (join::is_on(values), None);
+    for ((advertised, listened), flag) in sides.into_iter().zip(ADVERTISED_FLAGS) {
         let is_listened = |url: &&Url| joins && listened.contains(url);
         let first = advertised
             .first()
@@ -584,7 +588,7 @@ fn advertise_default_host(
         let (Some(("0.0.0.0", port)), [url]) = (everywhere, &mut advertised[..]) else {
             continue;
         };
-        if url.to_string() != default && !(joins && url.host() == Some("0.0.0.0")) {
+        if url.to_string() != values.default_of(flag) && !(joins && url.host() == Some("0.0.0.0")) {
             continue;
         }
         let host = match used {

@@ -1,8 +1,11 @@
 //! TLS settings for clients and members.
 
+use ferrite_tls::secret::{Holder, SecretFile, SecretUse, host_name};
 use ferrite_tls::{TlsError, TlsInfo, Version, check_versions_and_suites};
 
 use crate::config::file::{CLIENT_ALLOWED_CN, CLIENT_SKIP_SAN};
+use crate::config::join;
+use crate::config::urls::Url;
 use crate::config::values::Values;
 
 /// TLS settings from the flags.
@@ -70,4 +73,43 @@ pub fn read(values: &Values) -> Result<Settings, String> {
         peer_auto: values.bool("peer-auto-tls"),
         validity_years: values.unsigned("self-signed-cert-validity"),
     })
+}
+
+impl Settings {
+    /// Adds the cluster secret, if the flags name one, for a member that advertises these URLs.
+    ///
+    /// # Errors
+    /// The file or a name of `--tls-san` cannot be used.
+    pub(super) fn with_secret(
+        mut self,
+        values: &Values,
+        peer_urls: &[Url],
+        client_urls: &[Url],
+    ) -> Result<Self, String> {
+        let file = match values.text("cluster-secret-file") {
+            "" => return Ok(self),
+            path => SecretFile::new(path),
+        };
+        file.read().map_err(|error| error.to_string())?;
+        // An invalid `--join` is reported where it is read.
+        let seeds = join::seeds(values, peer_urls).unwrap_or_default();
+        let urls = peer_urls.iter().chain(client_urls).map(Url::to_string);
+        let urls = urls.chain(seeds.into_iter().map(|it| it.url));
+        let mut hosts = Vec::from_iter(urls.filter_map(|url| host_name(&url)));
+        for text in values
+            .list("tls-san")
+            .iter()
+            .filter(|it| !it.trim().is_empty())
+        {
+            let name = host_name(text);
+            hosts.push(
+                name.ok_or_else(|| {
+                    format!("--tls-san: {text:?} is no host name and no IP address")
+                })?,
+            );
+        }
+        self.client.secret = Some(SecretUse::new(&file, Holder::ClientPort(hosts.clone())));
+        self.peer.secret = Some(SecretUse::new(&file, Holder::Peer(hosts)));
+        Ok(self)
+    }
 }

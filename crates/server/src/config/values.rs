@@ -12,6 +12,7 @@ use ferrite_cli::removed_flags::{Replacement, replacement};
 use crate::config::feature_gates::Features;
 use crate::config::file::{self, FileError};
 use crate::config::flags::{FLAGS, Flag, Kind, env_name, find};
+use crate::config::ignored_tls::{self, IgnoredSetting};
 use crate::config::successors::Successor;
 use crate::config::urls::{Origins, Url, parse_urls};
 
@@ -122,6 +123,8 @@ pub struct Values {
     given: BTreeMap<&'static str, String>,
     /// Things that should be logged, such as unknown variables.
     pub notices: Vec<FlagNotice>,
+    /// Settings that are meant for TLS, and set nothing.
+    pub(super) ignored_tls: Vec<IgnoredSetting>,
     file: Option<String>,
     /// The command line begins with `witness`.
     pub is_witness: bool,
@@ -173,6 +176,18 @@ impl Values {
         arguments: &[String],
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, FlagError> {
+        Values::parse_for_process(arguments, variables, str::to_owned)
+    }
+
+    /// Like [`Values::parse`], for another process. `locate` returns the path under which this one finds its files.
+    ///
+    /// # Errors
+    /// The same as for [`Values::parse`].
+    pub fn parse_for_process(
+        arguments: &[String],
+        variables: impl IntoIterator<Item = (String, String)>,
+        locate: impl Fn(&str) -> String,
+    ) -> Result<Self, FlagError> {
         let mut values = Values::default();
         let mut removed_gates = values.read_arguments(arguments)?;
         if values.bool("version") {
@@ -187,11 +202,50 @@ impl Values {
             path => path,
         };
         if !file.is_empty() {
-            return Values::from_file(file);
+            let mut filed = Values::from_file(&locate(file))?;
+            filed.note_tls_beside_file(&values, &variables);
+            return Ok(filed);
         }
-        values.read_variables(variables, &mut removed_gates)?;
+        values.read_variables(variables.clone(), &mut removed_gates)?;
+        values.note_misspelled_checks(&variables);
         values.add_gates(&removed_gates);
         Ok(values)
+    }
+
+    /// Notes the TLS flags and variables that ask for something else than the configuration file.
+    fn note_tls_beside_file(&mut self, arguments: &Values, variables: &BTreeMap<String, String>) {
+        for flag in ignored_tls::flags().filter_map(find) {
+            let filed = self.text(flag.name).replace(file::LIST_SEPARATOR, ",");
+            let differs = |value: &&String| match flag.kind {
+                Kind::Bool => go_text::parse_bool(value).unwrap_or(true) && filed != "true",
+                _ => **value != filed && *value != flag.default,
+            };
+            let variable = env_name(flag.name);
+            for (value, name) in [
+                (arguments.given.get(flag.name), format!("--{}", flag.name)),
+                (variables.get(&variable), variable),
+            ] {
+                if value.filter(|it| !it.is_empty()).filter(differs).is_some() {
+                    let key = file::key_of(flag).unwrap_or_default();
+                    let ignored = IgnoredSetting::BesideFile { name, key };
+                    self.ignored_tls.push(ignored);
+                }
+            }
+        }
+    }
+
+    /// Notes the variables that misspell a check of certificates which is not set otherwise.
+    fn note_misspelled_checks(&mut self, variables: &BTreeMap<String, String>) {
+        for (name, value) in variables {
+            let is_off = value.is_empty() || go_text::parse_bool(value).is_ok_and(|on| !on);
+            let meant = flag_of_variable(name).and_then(|it| ignored_tls::misspelled_check(&it));
+            if let Some(flag) = meant.filter(|flag| !is_off && !self.is_set(flag)) {
+                self.ignored_tls.push(IgnoredSetting::Variable {
+                    name: name.clone(),
+                    meant: env_name(flag),
+                });
+            }
+        }
     }
 
     /// Reads the command line. Returns the feature gates that replace removed flags.
@@ -283,16 +337,27 @@ impl Values {
             name: key,
             successor: successor.line(),
         }));
-        let unknown = contents.unknown.into_iter();
-        notices.extend(unknown.map(|(key, suggestion)| FlagNotice::UnknownKey {
-            file: path.to_owned(),
-            line: contents.lines.find(&key),
-            key,
-            suggestion,
-        }));
+        let mut ignored_tls = Vec::new();
+        for unknown in contents.unknown {
+            let line = contents.lines.find(&unknown.key);
+            if unknown.is_tls {
+                ignored_tls.push(IgnoredSetting::Key {
+                    key: unknown.key.clone(),
+                    place: line.map_or_else(|| path.to_owned(), |line| format!("{path}:{line}")),
+                    meant: unknown.suggestion.clone(),
+                });
+            }
+            notices.push(FlagNotice::UnknownKey {
+                file: path.to_owned(),
+                line,
+                key: unknown.key,
+                suggestion: unknown.suggestion,
+            });
+        }
         Ok(Values {
             given: contents.settings.into_iter().collect(),
             notices,
+            ignored_tls,
             file: Some(path.to_owned()),
             is_witness: false,
         })
@@ -381,11 +446,18 @@ impl Values {
 
     /// Returns the value or the default. Returns an empty string for an unknown flag.
     pub fn text(&self, name: &str) -> &str {
-        self.given
-            .get(name)
-            .map(String::as_str)
-            .or_else(|| find(name).map(|flag| flag.default))
-            .unwrap_or_default()
+        (self.given.get(name)).map_or_else(|| self.default_of(name), String::as_str)
+    }
+
+    /// Returns the default of a flag. With the cluster secret, the default URLs have TLS.
+    pub fn default_of(&self, name: &str) -> &'static str {
+        let secret = self.given.get("cluster-secret-file");
+        let has_secret = secret.is_some_and(|path| !path.is_empty());
+        match find(name).map_or("", |flag| flag.default) {
+            "http://localhost:2379" if has_secret => "https://localhost:2379",
+            "http://localhost:2380" if has_secret => "https://localhost:2380",
+            default => default,
+        }
     }
 
     /// Returns the items of a list flag. An empty value that was set explicitly gives one empty item.

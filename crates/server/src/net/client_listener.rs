@@ -15,12 +15,14 @@ use bytes::Bytes;
 use ferrite_http2::{ConnectionCalls, GatheredWrites};
 use ferrite_net::{Socket, http1};
 use ferrite_node::pacing::constants::STANDING_TIMER;
+use ferrite_tls::secret::Trust;
 use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncRead;
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 
 use crate::config::listeners::GrpcLimits;
 use crate::config::processors;
@@ -392,7 +394,9 @@ async fn serve_connection<H: RequestHandler>(
         stream,
         protocol,
         tls_info: caller,
+        trust,
     } = established;
+    let _closer = trust.map(|it| close_at_end_of(it, slot));
     let activity = Arc::clone(&slot.activity);
     let limits = server.calls;
     let encrypted = caller.is_some();
@@ -476,6 +480,16 @@ async fn serve_connection<H: RequestHandler>(
             .await;
         }
     }
+}
+
+/// Closes a connection when the secret of its client is dropped. A task of its own keeps that wait out of each poll of the connection.
+fn close_at_end_of(trust: Trust, slot: &ConnectionSlot) -> JoinSet<()> {
+    let (mut task, activity) = (JoinSet::new(), Arc::clone(&slot.activity));
+    task.spawn(async move {
+        trust.ended().await;
+        activity.close_requested.notify_one();
+    });
+    task
 }
 
 fn insert_tls_info(request: &mut Request<Incoming>, caller: Option<&TlsConnectInfo>) {

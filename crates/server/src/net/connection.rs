@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use ferrite_net::{Socket, delegate_write};
+use ferrite_tls::secret::Trust;
 use ferrite_tls::{HANDSHAKE_TIMEOUT, Rejected, ServerStream, looks_like_tls};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
@@ -18,7 +19,7 @@ use tokio::net::{TcpStream, UnixStream};
 use crate::net::frames::{FrameTracker, HEADERS, PREFACE};
 use crate::net::listeners::{Traffic, TransportSecurity};
 
-/// The common name of a verified client certificate. With `--client-cert-auth` it is an extension of every request on
+/// The common name of a verified client certificate. With `--client-cert-auth` or the cluster secret it is an extension of every request on
 /// the connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateName(pub Arc<str>);
@@ -108,6 +109,8 @@ pub struct Established {
     pub protocol: Protocol,
     /// Only for TLS connections.
     pub tls_info: Option<TlsConnectInfo>,
+    /// Set if the cluster secret has signed the certificate of the client.
+    pub trust: Option<Trust>,
 }
 
 /// Detects the protocol and completes the TLS handshake. Returns `None` if the connection was rejected, or if the
@@ -156,7 +159,7 @@ pub async fn establish(
                     return None;
                 }
             };
-            let name = (tls.info().client_cert_auth)
+            let name = (tls.info().client_cert_auth || accepted.trust.is_some())
                 .then(|| CertificateName(accepted.common_name.unwrap_or_default().into()));
             let agreed = accepted.stream.get_ref().1.alpn_protocol() == Some(b"h2");
             let mut stream = Rewind::new(accepted.stream);
@@ -174,6 +177,7 @@ pub async fn establish(
                 stream: MaybeTlsStream::Tls(Box::new(stream)),
                 protocol,
                 tls_info: Some(TlsConnectInfo(name)),
+                trust: accepted.trust,
             });
         }
     }
@@ -189,6 +193,7 @@ pub async fn establish(
         stream: MaybeTlsStream::Plain(socket),
         protocol,
         tls_info: None,
+        trust: None,
     })
 }
 

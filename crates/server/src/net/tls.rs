@@ -10,7 +10,10 @@ use ferrite_peer::{
     Acceptor, BoxFuture, BoxedIo, Connector, Dialed, Dialer, PeerUrl, PlainAcceptor,
     PlainConnector, RejectedConnection,
 };
-use ferrite_tls::{ClientTls, MemberStream, ServerTls, TlsError, TlsInfo, self_signed};
+use ferrite_tls::{
+    ClientTls, HANDSHAKE_TIMEOUT, MemberStream, ServerTls, TlsError, TlsInfo, looks_like_tls,
+    self_signed,
+};
 
 use crate::config::tls::Settings;
 use crate::config::urls::Url;
@@ -102,12 +105,13 @@ fn log_tls_info(message: &str, info: &TlsInfo) {
     );
 }
 
-/// Returns the acceptor for a peer URL.
+/// Returns the acceptor for a peer URL. With `takes_plain`, the first byte of a connection decides whether it has TLS.
 ///
 /// # Errors
 /// Fails with etcd's message if the certificates are invalid.
 pub fn peer_acceptor(
     url: &Url,
+    takes_plain: bool,
     address: &str,
     info: &TlsInfo,
     hosts: &HostsFile,
@@ -124,7 +128,7 @@ pub fn peer_acceptor(
     let tls = tls
         .with_reverse_lookup(ferrite_net::reverse::names_of)
         .with_hosts_file(hosts.clone());
-    Ok(Arc::new(TlsAcceptor(tls)))
+    Ok(Arc::new(TlsAcceptor { tls, takes_plain }))
 }
 
 /// Returns the dialer for other members. `from` is the local address to connect from.
@@ -141,7 +145,20 @@ pub fn peer_dialer(
     Ok(Dialer(Arc::new(TlsConnector { tls, plain })))
 }
 
-struct TlsAcceptor(ServerTls);
+struct TlsAcceptor {
+    tls: ServerTls,
+    takes_plain: bool,
+}
+
+/// Whether a caller begins with clear text. The handshake reports a caller that is silent or gone.
+async fn begins_plain(socket: &Socket) -> bool {
+    let Socket::Tcp(stream) = socket else {
+        return false;
+    };
+    let mut first = [0];
+    let peeked = tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await;
+    matches!(peeked, Ok(Ok(1))) && !looks_like_tls(first[0])
+}
 
 impl Acceptor for TlsAcceptor {
     fn accept(
@@ -150,10 +167,13 @@ impl Acceptor for TlsAcceptor {
         remote: Remote,
     ) -> BoxFuture<'_, Result<BoxedIo, RejectedConnection>> {
         Box::pin(async move {
+            if self.takes_plain && begins_plain(&stream).await {
+                return Ok(Box::new(stream) as BoxedIo);
+            }
             let accepted = match remote {
-                Remote::Tcp(address) => self.0.accept_with_san_check(stream, address.ip()).await,
+                Remote::Tcp(address) => self.tls.accept_with_san_check(stream, address.ip()).await,
                 // A Unix socket has no address that the certificate could be checked against.
-                Remote::Unix => self.0.accept(stream).await,
+                Remote::Unix => self.tls.accept(stream).await,
             };
             match accepted {
                 Ok(accepted) => Ok(Box::new(MemberStream::from(accepted)) as BoxedIo),
@@ -165,6 +185,15 @@ impl Acceptor for TlsAcceptor {
                 }),
             }
         })
+    }
+
+    /// All members connect again at each step of a rotation. So the last step finds no member that still shows the old secret,
+    /// whose connection its caller would have to cut in the middle of a message.
+    fn outdated(&self) -> BoxFuture<'static, ()> {
+        match &self.tls.info().secret {
+            Some(secret) => Box::pin(secret.file.changed()),
+            None => Box::pin(std::future::pending()),
+        }
     }
 }
 

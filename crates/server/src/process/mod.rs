@@ -7,5 +7,6 @@ pub mod lock_memory;
 pub mod memory;
 pub mod run;
 pub mod sd_notify;
+mod secret_file;
 pub mod signals;
 pub mod startup;

@@ -79,6 +79,9 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
     tokio::spawn(allocator::purge_regularly());
     // Bind addresses first: if one is in use, nothing on disk has changed.
     let ports = bind_ports(config, &subjects)?;
+    if let Some(secret) = &config.tls.peer.secret {
+        tokio::spawn(super::secret_file::follow(secret.file.clone()));
+    }
     let shares = descriptor_budget()?;
     let connection_limit = ConnectionLimit::new(shares.clients);
     subjects.set_connection_limit(&connection_limit);
@@ -400,7 +403,7 @@ async fn resolve_srv(
         .await
         .map_err(|why| StartError::Config(format!("error setting up initial cluster: {why}")))?;
     // Without a configured CA, the other members' certificates must be valid for the domain.
-    if listed.encrypted && dialed.trusted_ca_file.is_empty() {
+    if listed.encrypted && dialed.trusted_ca_file.is_empty() && dialed.secret.is_none() {
         dialed.server_name.clone_from(&settings.domain);
     }
     node_config.initial_cluster = listed.cluster;

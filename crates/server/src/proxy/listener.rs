@@ -134,6 +134,7 @@ async fn connection(
         stream,
         protocol,
         tls_info: caller,
+        ..
     }) = established
     else {
         return;

@@ -73,7 +73,8 @@ pub(crate) struct Certificate {
     pub(crate) not_after: UnixTime,
     /// The subject in DER format.
     pub(crate) subject: Vec<u8>,
-    pub(super) issuer: Vec<u8>,
+    /// The issuer in DER format.
+    pub(crate) issuer: Vec<u8>,
     pub(super) has_extensions: bool,
     pub(super) signed: Vec<u8>,
     pub(super) signed_with: SignedWith,
@@ -235,6 +236,13 @@ impl Certificate {
     pub(crate) fn issuer_text(&self) -> String {
         X509Name::from_der(&self.issuer)
             .map_or_else(|_| String::new(), |(_, name)| name.to_string())
+    }
+
+    /// Returns the issuer's common name; empty if it has none.
+    pub(crate) fn issuer_common_name(&self) -> String {
+        let name = X509Name::from_der(&self.issuer).ok();
+        let parts = name.and_then(|(_, it)| subject::common_name_and_organization(&it).ok());
+        parts.map(|it| it.0).unwrap_or_default()
     }
 
     /// Returns the subject without the header of its sequence.

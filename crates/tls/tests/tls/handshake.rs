@@ -675,3 +675,41 @@ async fn a_server_takes_the_first_group_of_the_client_in_one_round_trip() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_revocation_list_applies_to_its_issuer_and_must_be_readable_at_the_start() {
+    let tls_files = tls_files();
+    let client = tls_files.pki.issue("client", &CertParams::common_name("c"));
+    let other = Pki::new(tls_files.dir.path(), "other");
+    let with_list = |crl_file| TlsInfo {
+        crl_file,
+        ..tls_files.asking()
+    };
+    let server = tls(&with_list(other.revoke("crl.der", &[&client])));
+    let (said, _) = shake(&server, &tls_files.client(Some(&client)), "localhost", None).await;
+    assert_eq!(why(said), r#"let in as Some("c")"#);
+
+    for (file, reason) in [
+        (other.path("missing"), "no such file"),
+        (other.ca(), "x509: malformed crl"),
+    ] {
+        let error = ServerTls::new(&with_list(file), &[]).expect_err("no list");
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+}
+
+#[test]
+fn an_rsa_key_with_three_primes_is_refused_with_the_cause() {
+    let key = "/tests/tls/cases/rsa-three-primes.key";
+    let info = TlsInfo {
+        key_file: [env!("CARGO_MANIFEST_DIR"), key].concat(),
+        ..TlsInfo::default()
+    };
+    let tls_files = tls_files();
+    let cert_file = tls_files.server.cert.clone();
+    let error = ServerTls::new(&TlsInfo { cert_file, ..info }, &[]).expect_err("no key");
+    assert!(
+        error.to_string().contains("more than two primes"),
+        "{error}"
+    );
+}

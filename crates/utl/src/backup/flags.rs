@@ -4,7 +4,7 @@ use ferrite_cli::flags::{Flag, Kind, flag, switch, text};
 
 use crate::flags::{
     CACERT, CERT, DATA_DIR, ENDPOINTS, INITIAL_ADVERTISE_PEER_URLS, INITIAL_CLUSTER,
-    INITIAL_CLUSTER_TOKEN, INSECURE, KEY, NAME, USER, WAL_DIR,
+    INITIAL_CLUSTER_TOKEN, INSECURE, KEY, NAME, SECRET, USER, WAL_DIR,
 };
 
 const AT: Flag = text(
@@ -43,9 +43,10 @@ pub static ACCEPT: [Flag; 1] = [flag(
     "required: the series that has the right data, as `backup list` shows it",
 )];
 
-pub static RUN: [Flag; 12] = [
+pub static RUN: [Flag; 13] = [
     CACERT,
     CERT,
+    SECRET,
     flag(
         "encrypt-to",
         Kind::List,
@@ -117,10 +118,11 @@ pub static DIFF: [Flag; 6] = [
     WORK_DIR,
 ];
 
-pub static UNDO: [Flag; 20] = [
+pub static UNDO: [Flag; 21] = [
     AT,
     CACERT,
     CERT,
+    SECRET,
     flag(
         "check-after",
         Kind::Duration,
@@ -174,8 +176,8 @@ pub static UNDO: [Flag; 20] = [
     switch("yes", "make the changes without a question"),
 ];
 
-pub static VERIFY: [Flag; 8] = [
-    CACERT, CERT, ENDPOINTS, IDENTITY, INSECURE, KEY, USER, WORK_DIR,
+pub static VERIFY: [Flag; 9] = [
+    CACERT, CERT, SECRET, ENDPOINTS, IDENTITY, INSECURE, KEY, USER, WORK_DIR,
 ];
 
 pub static RESTORE: [Flag; 13] = [

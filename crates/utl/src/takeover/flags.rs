@@ -2,7 +2,7 @@
 
 use ferrite_cli::flags::{Flag, Kind, flag, switch, text};
 
-use crate::flags::{CACERT, CERT, INSECURE, KEY, USER};
+use crate::flags::{CACERT, CERT, INSECURE, KEY, SECRET, USER};
 
 const ENDPOINTS: Flag =
     ferrite_client::flags::ENDPOINTS.with_help("client endpoints of all members");
@@ -46,9 +46,10 @@ const LAST: Flag = switch(
     "continue although the cluster version will rise afterwards",
 );
 
-pub static CHECK: [Flag; 13] = [
+pub static CHECK: [Flag; 14] = [
     CACERT,
     CERT,
+    SECRET,
     text(
         "data-dir",
         "data directory to check as well; no server may be using it",
@@ -65,10 +66,11 @@ pub static CHECK: [Flag; 13] = [
     WAL,
 ];
 
-pub static STEP: [Flag; 18] = [
+pub static STEP: [Flag; 19] = [
     DOWNTIME,
     CACERT,
     CERT,
+    SECRET,
     DATA,
     ENDPOINTS,
     FALLBACK,
@@ -86,10 +88,11 @@ pub static STEP: [Flag; 18] = [
     WAL,
 ];
 
-pub static BACK: [Flag; 18] = [
+pub static BACK: [Flag; 19] = [
     DOWNTIME,
     CACERT,
     CERT,
+    SECRET,
     DATA,
     ENDPOINTS,
     FALLBACK,
@@ -107,9 +110,10 @@ pub static BACK: [Flag; 18] = [
     WAL,
 ];
 
-pub static REPLACE: [Flag; 17] = [
+pub static REPLACE: [Flag; 18] = [
     CACERT,
     CERT,
+    SECRET,
     ENDPOINTS,
     INSECURE,
     KEY,

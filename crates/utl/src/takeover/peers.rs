@@ -8,6 +8,7 @@ use std::time::Duration;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_client::Config;
 use ferrite_client::flags::tls_info;
+use ferrite_client::tls::secret::{Holder, SecretUse};
 use ferrite_client::tls::{ClientTls, TlsError, TlsInfo};
 use ferrite_membership::{ClusterId, Version};
 use ferrite_node::background::corruption::ask_hash;
@@ -83,6 +84,7 @@ impl PeerClient {
         let client = info(values, "")?;
         let mut info = info(values, "peer-")?;
         let (mut ca, mut cert, mut key) = ("peer-cacert", "peer-cert", "peer-key");
+        info.secret = (client.secret).map(|it| SecretUse::new(&it.file, Holder::Peer(Vec::new())));
         if info.trusted_ca_file.is_empty() {
             info.trusted_ca_file = client.trusted_ca_file;
             ca = "cacert";
@@ -100,7 +102,12 @@ impl PeerClient {
         let shown = used(&info.cert_file, cert, "peer-cert", "none");
         Ok(Self {
             dialer: dialer(tls),
-            used: format!("CAs: {authorities}; client certificate: {shown}"),
+            used: match info.secret {
+                Some(_) if info.cert_file.is_empty() => {
+                    "certificates of --cluster-secret-file".to_owned()
+                }
+                _ => format!("CAs: {authorities}; client certificate: {shown}"),
+            },
         })
     }
 

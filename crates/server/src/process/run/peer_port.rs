@@ -47,13 +47,21 @@ pub fn bind_all(
 ) -> Result<Vec<PeerEndpoint>, String> {
     let bind = |url: &Url| {
         let (listener, address) = bind_url(url, urls, options)?;
+        let takes_plain = urls.iter().any(|it| is_plain_twin(it, url));
         Ok(PeerEndpoint {
-            acceptor: tls::peer_acceptor(url, &address, info, hosts)?,
+            acceptor: tls::peer_acceptor(url, takes_plain, &address, info, hosts)?,
             listener,
             address,
         })
     };
-    urls.iter().map(bind).collect()
+    let has_own_socket = |url: &&Url| !urls.iter().any(|it| is_plain_twin(url, it));
+    urls.iter().filter(has_own_socket).map(bind).collect()
+}
+
+/// Whether two URLs differ only in that the second one has TLS. They share a socket, so that a cluster can adopt TLS at its port.
+fn is_plain_twin(plain: &Url, encrypted: &Url) -> bool {
+    let schemes = [plain, encrypted].map(|it| (it.is_encrypted(), it.is_socket()));
+    plain.address == encrypted.address && schemes == [(false, false), (true, false)]
 }
 
 /// Answers other members once the start needs them: members that start together would otherwise all wait for a response. During an

@@ -2,8 +2,11 @@
 
 pub mod auth;
 mod certificate_validation;
+mod cluster_secret;
+mod cluster_secret_changes;
 mod invalid_peer_messages;
 mod lock_waiters;
 mod mixed_expiry;
 mod requests_beside_etcd;
 mod tls;
+mod tls_settings;
