@@ -309,6 +309,8 @@ pub mod on_scrape {
             "How long a stage has been working on its current batch. 0 if it is idle.";
         WAITING, Gauge, "ferrite_member_waiting",
             "1 for each thing that the member waits for. The labels are its state, the reason and the way out.";
+        CERTIFICATE_EXPIRY, Gauge, "ferrite_certificate_expiry_timestamp_seconds",
+            "For each file of certificates or CAs in use: when the first of its certificates expires, in seconds since 1970.";
         IS_WITNESS, Gauge, "ferrite_is_witness",
             "1 on a witness.";
         ONE_COPY, Gauge, "ferrite_writes_have_one_copy",

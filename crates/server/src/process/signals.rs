@@ -19,7 +19,7 @@ use crate::grpc::limits::FileLimiter;
 use crate::http::debug;
 use crate::net::client_listener::ThreadLoads;
 use crate::net::connection_limit::ConnectionLimit;
-use crate::telemetry::log;
+use crate::telemetry::{log, metrics};
 
 /// SIGTERM or SIGINT has arrived, whether or not a task has received it.
 static IS_STOP_REQUESTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
@@ -126,12 +126,13 @@ impl SignalTargets {
         self.certificates.lock().push(Arc::clone(tls));
     }
 
-    /// Logs these certificates and their problems, now and on every SIGHUP.
+    /// Logs these certificates and their problems, now and on every SIGHUP, and reports their expiry in the metrics.
     pub fn check_certificates(&self, info: &TlsInfo, used: CertUsage) {
         if info.is_empty() {
             return;
         }
         log_certificates(info, &used);
+        metrics::report_expiry(info);
         self.examined.lock().push((info.clone(), used));
     }
 

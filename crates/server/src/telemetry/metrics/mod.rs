@@ -3,6 +3,7 @@
 //! Events are counted where they happen ([`ferrite_metrics`]); this module only reads the counters. It holds no lock
 //! that requests need while it writes the response.
 
+mod certificates;
 mod gather;
 mod process;
 mod respond;
@@ -15,6 +16,7 @@ use ferrite_node::Node;
 
 use crate::config::feature_gates::{Features, GATES};
 
+pub use certificates::report_expiry;
 pub use gather::{gather, gather_before_start, gather_witness};
 pub use process::gather as process;
 pub use respond::{respond, respond_with};

@@ -5,6 +5,7 @@
 use ferrite_metrics::table::on_scrape;
 use ferrite_metrics::{Family, Kind, MetricFamilies};
 
+use super::certificates;
 use crate::config::processors;
 
 /// Value that is reported in place of the version of Go.
@@ -102,6 +103,7 @@ pub fn gather(page: &mut MetricFamilies) {
     let threads = field(&status, "Threads:").and_then(|text| text.parse().ok());
     let memory = kilobytes(&status, "RssAnon:");
     gather_go_runtime(page, threads.unwrap_or(0.0), memory.unwrap_or(0.0));
+    certificates::gather(page);
 }
 
 /// Returns the fields of `/proc/self/stat` after the program's name, which may contain any character. The first one
