@@ -1,7 +1,7 @@
 //! `--config-file`: the keys of the file, the types of their values, and the flag that each sets.
 //!
 //! Keys are the names of the flags in the common table; this module lists those that differ or are missing in files.
-//! Durations have a unit or are nanoseconds, lists of URLs are one string, and unknown keys are ignored. Error messages
+//! Durations have a unit or are nanoseconds, lists of URLs are one string, and unknown keys set nothing. Error messages
 //! are those of Go's YAML and JSON decoders, followed by the line and the cause.
 
 use ferrite_cli::go_text;
@@ -9,6 +9,7 @@ use ferrite_cli::removed_flags::replacement;
 
 use crate::config::feature_gates::Features;
 use crate::config::flags::{FLAGS, Flag, Kind};
+use crate::config::ignored_tls::{self, SECTIONS};
 use crate::config::successors::{self, Successor};
 use crate::config::urls::{Origins, parse_urls};
 use crate::config::yaml::{self, KeyLines, Yaml};
@@ -19,8 +20,6 @@ const BYTES_MAX: u64 = 1 << 20;
 
 /// Flags that a file cannot set.
 const NOT_IN_FILES: &[&str] = &[
-    "client-crl-file",
-    "peer-crl-file",
     "raft-read-timeout",
     "raft-write-timeout",
     "discovery-fallback",
@@ -121,8 +120,8 @@ const fn nested_list(
     }
 }
 
-const CLIENT: &[&str] = &["client-transport-security"];
-const PEER: &[&str] = &["peer-transport-security"];
+const CLIENT: &[&str] = &[SECTIONS[0]];
+const PEER: &[&str] = &[SECTIONS[1]];
 const SOCKETS: &[&str] = &["socket-options"];
 const DISCOVERY: &[&str] = &["discovery-config"];
 const DISCOVERY_CLIENT: &[&str] = &["discovery-config", "client"];
@@ -136,6 +135,7 @@ const NESTED: &[Nested] = &[
     nested(CLIENT, "client-key-file", "client-key-file"),
     nested(CLIENT, "client-cert-auth", "client-cert-auth"),
     nested(CLIENT, "trusted-ca-file", "trusted-ca-file"),
+    nested(CLIENT, "crl-file", "client-crl-file"),
     nested(CLIENT, "auto-tls", "auto-tls"),
     nested_list(CLIENT, "allowed-cn", CLIENT_ALLOWED_CN),
     nested_list(CLIENT, "allowed-hostname", "client-cert-allowed-hostname"),
@@ -146,6 +146,7 @@ const NESTED: &[Nested] = &[
     nested(PEER, "client-key-file", "peer-client-key-file"),
     nested(PEER, "client-cert-auth", "peer-client-cert-auth"),
     nested(PEER, "trusted-ca-file", "peer-trusted-ca-file"),
+    nested(PEER, "crl-file", "peer-crl-file"),
     nested(PEER, "auto-tls", "peer-auto-tls"),
     nested_list(PEER, "allowed-cn", "peer-cert-allowed-cn"),
     nested_list(PEER, "allowed-hostname", "peer-cert-allowed-hostname"),
@@ -219,10 +220,21 @@ pub struct Contents {
     pub settings: Vec<(&'static str, String)>,
     /// Keys of removed flags, and what they set instead.
     pub removed: Vec<(String, Successor)>,
-    /// Unknown keys, each with a similar key that exists.
-    pub unknown: Vec<(String, Option<String>)>,
+    /// The keys that set nothing.
+    pub unknown: Vec<UnknownKey>,
     /// Where the keys are.
     pub(super) lines: KeyLines,
+}
+
+/// A key that sets nothing.
+#[derive(Debug, PartialEq, Eq)]
+pub struct UnknownKey {
+    /// The key, with its sections.
+    pub key: String,
+    /// The key that was probably meant.
+    pub suggestion: Option<String>,
+    /// Whether it is meant for TLS.
+    pub is_tls: bool,
 }
 
 /// Reads the bytes of a file. The message of an error names the file.
@@ -342,13 +354,12 @@ fn check_encoding(bytes: &[u8]) -> Result<(), &'static str> {
     }
 }
 
-/// Returns the unknown keys in a file, each with the key that was probably meant. They are ignored, as in etcd, but
-/// must be reported: with a misspelled `cert-file`, the server would run without encryption.
-fn unknown_keys(tree: &Yaml) -> Vec<(String, Option<String>)> {
+/// Returns the unknown keys in a file.
+fn unknown_keys(tree: &Yaml) -> Vec<UnknownKey> {
     let mut unknown = Vec::new();
     if let Yaml::Map(map) = tree {
         for (key, value) in map {
-            collect_unknown_keys(&mut unknown, &[], key, value);
+            collect_unknown_keys(&mut unknown, tree, &[], key, value);
         }
     }
     unknown
@@ -356,7 +367,8 @@ fn unknown_keys(tree: &Yaml) -> Vec<(String, Option<String>)> {
 
 /// Checks one key within the sections `above`.
 fn collect_unknown_keys(
-    unknown: &mut Vec<(String, Option<String>)>,
+    unknown: &mut Vec<UnknownKey>,
+    tree: &Yaml,
     above: &[&'static str],
     key: &str,
     value: &Yaml,
@@ -372,7 +384,7 @@ fn collect_unknown_keys(
         path.push(name);
         if let Yaml::Map(map) = value {
             for (key, value) in map {
-                collect_unknown_keys(unknown, &path, key, value);
+                collect_unknown_keys(unknown, tree, &path, key, value);
             }
         }
         return;
@@ -413,7 +425,11 @@ fn collect_unknown_keys(
         let name = ferrite_cli::closest(keys.chain(sections).chain(top), &lower);
         name.filter(|_| !removed).map(|name| dotted(above, name))
     });
-    unknown.push((dotted(above, key), suggestion));
+    unknown.push(UnknownKey {
+        key: dotted(above, key),
+        suggestion,
+        is_tls: ignored_tls::is_tls_key(tree, above, key, value),
+    });
 }
 
 /// Returns the flags that the file's tree sets.
@@ -441,7 +457,7 @@ fn settings(tree: &Yaml) -> Result<Vec<(&'static str, String)>, Mistake> {
                 set.push((flag.name, String::new()));
             }
             let is_list = LISTS.contains(&flag.name)
-                || (flag.name == "join" && matches!(value, Yaml::List(_)));
+                || (["join", "tls-san"].contains(&flag.name) && matches!(value, Yaml::List(_)));
             let form = ValueType::of(flag, is_list);
             set_flag(&mut set, flag, &form, value, &target)?;
         } else if NESTED
@@ -680,6 +696,10 @@ fn flag_value(
     let text = match (form, value) {
         // A null value leaves the flag at its default.
         (_, Yaml::Null) => return Ok(None),
+        // This key takes a list, or one text with commas.
+        (ValueType::Text, Yaml::Text(text)) if flag.name == "tls-san" => {
+            text.replace(',', &LIST_SEPARATOR.to_string())
+        }
         (ValueType::Text, Yaml::Text(text)) => text.clone(),
         // An empty string leaves the flag at its default.
         (
@@ -789,7 +809,9 @@ enable-v2: false
                 ]
             );
             assert_eq!(contents.removed.len(), 4, "{:?}", contents.removed);
-            assert_eq!(contents.unknown, [("enable-v2".to_owned(), None)]);
+            let unknown = contents.unknown.iter();
+            let unknown = Vec::from_iter(unknown.map(|it| (&*it.key, it.suggestion.as_deref())));
+            assert_eq!(unknown, [("enable-v2", None)]);
         }
         std::fs::write(path, b"\xff\xfea\0b").expect("it is written");
         let error = read(path).expect_err("half a character");
@@ -822,7 +844,7 @@ metrics: basic
         let unknown = unknown_keys(&yaml::parse(text).expect("valid"));
         let unknown: Vec<(&str, Option<&str>)> = unknown
             .iter()
-            .map(|(key, suggestion)| (key.as_str(), suggestion.as_deref()))
+            .map(|it| (it.key.as_str(), it.suggestion.as_deref()))
             .collect();
         assert_eq!(
             unknown,

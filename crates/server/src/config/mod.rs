@@ -861,7 +861,7 @@ mod tests {
                 given.map(|urls| crate::config::urls::parse_urls(urls).expect("URLs"));
             let found = advertise_default_host(
                 [(&mut peer, &listen[0]), (&mut client, &listen[1])],
-                false,
+                &Values::default(),
                 || match host {
                     Some(host) => Ok(host.parse().expect("an address")),
                     None => Err(std::io::Error::other("no route")),
@@ -869,7 +869,7 @@ mod tests {
             );
             (joined(&peer), joined(&client), found.is_ok())
         };
-        let defaults = ADVERTISED_DEFAULTS;
+        let defaults = ADVERTISED_FLAGS.map(|flag| Values::default().default_of(flag));
         let said = |peer: &str, client: &str, ok| (peer.to_owned(), client.to_owned(), ok);
         let everywhere = ["http://0.0.0.0:1", "http://0.0.0.0:2"];
         assert_eq!(

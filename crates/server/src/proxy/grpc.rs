@@ -14,6 +14,7 @@ use ferrite_proxy::cluster::Advertised;
 use ferrite_proxy::services::{Services, Settings};
 use ferrite_tls::{
     ClientTls, ServerTls, TlsInfo, Version, check_versions_and_suites, common_name, self_signed,
+    suites_warning,
 };
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
@@ -24,11 +25,13 @@ use super::listener::{self, RuntimePool, Server};
 use super::{StartError, bind, start_log};
 use crate::config::listeners::GrpcLimits;
 use crate::config::log::Severity;
+use crate::config::tls_rule;
 use crate::net::client_listener::ThreadLoads;
 use crate::net::listeners::Traffic;
 use crate::process::sd_notify;
 use crate::process::signals::{self, SignalTargets, Signals};
 use crate::telemetry::call_record::Observers;
+use crate::telemetry::metrics::report_expiry;
 
 /// Time limit for connecting to a member or to the proxy itself; the same as etcd's.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -66,6 +69,9 @@ fn check(values: &ParsedFlags) -> Result<(), StartError> {
     }
     if values.bool("auto-tls") && values.uint("self-signed-cert-validity") == 0 {
         return refused("selfSignedCertValidity is invalid,it should be greater than 0".into());
+    }
+    if let Some(fault) = tls_rule::proxy_fault(values) {
+        return refused(fault.to_string());
     }
     let (min, max) = (
         values.text("tls-min-version"),
@@ -236,6 +242,10 @@ fn server_tls(values: &ParsedFlags, listen: &str) -> Result<Option<TlsInfo>, Sta
         ..info
     };
     tracing::info!("tls-info" = %info, "gRPC proxy server TLS");
+    if let Some(warning) = suites_warning(&info.cipher_suites) {
+        tracing::warn!("{warning}");
+    }
+    report_expiry(&info);
     Ok(Some(info))
 }
 
@@ -262,6 +272,7 @@ fn client_tls(values: &ParsedFlags) -> Result<Option<TlsInfo>, StartError> {
         );
     }
     tracing::info!("tls-info" = %info, "gRPC proxy client TLS");
+    report_expiry(&info);
     Ok(Some(info))
 }
 

@@ -849,7 +849,7 @@ async fn invalid_tls_flags_get_etcds_errors() {
         (
             [
                 urls("http", "https"),
-                pair("peer-"),
+                peer_flags(&tls_files.pki, &tls_files.server),
                 words(&[
                     "--peer-cert-allowed-cn=a,b",
                     "--peer-cert-allowed-hostname=c",
