@@ -85,6 +85,11 @@ pub enum Blocker {
         who: String,
         why: PeerPortError,
     },
+    /// Ferrite would not start with the settings of a member.
+    #[error(
+        "Ferrite would refuse the settings of member {who}: {why}. Correct them, and restart that member"
+    )]
+    Settings { who: String, why: String },
     /// A member lags behind.
     #[error("member {who} is {entries} entries behind: wait until it has caught up")]
     Behind { who: String, entries: u64 },
@@ -108,6 +113,7 @@ impl Blocker {
                     ..
                 }
                 | Self::Misconfigured(_)
+                | Self::Settings { .. }
                 | Self::NoSuchMember(_)
                 | Self::Witness(_)
                 | Self::FalseWitness(_)

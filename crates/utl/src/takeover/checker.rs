@@ -256,6 +256,7 @@ mod tests {
             name: format!("m{id}"),
             learner: false,
             peer_urls: Vec::new(),
+            client_urls: Vec::new(),
             endpoint: String::new(),
             answer: Ok(Answer {
                 status: pb::StatusResponse {

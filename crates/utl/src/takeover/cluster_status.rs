@@ -39,6 +39,8 @@ pub struct MemberStatus {
     pub endpoint: String,
     /// Its peer URLs.
     pub peer_urls: Vec<String>,
+    /// The client URLs that it advertises.
+    pub client_urls: Vec<String>,
     /// The member's response, or why there is none.
     pub answer: Result<Answer, String>,
 }
@@ -269,6 +271,7 @@ impl Cluster {
                 name: member.name,
                 learner: member.is_learner,
                 peer_urls: member.peer_urls,
+                client_urls: member.client_urls,
                 endpoint,
                 answer,
             });

@@ -2,11 +2,12 @@
 //!
 //! Its four commands share these parts: [`cluster_status`] queries a cluster (through [`peers`] for values that only
 //! the peer port provides), [`checker`] decides whether a step is safe and gives the reasons ([`blocker`]),
-//! [`running_program`] reads the flags of a running member, [`data_dir`] inspects the data of a stopped one, and
-//! [`steps`] runs the operator's commands and waits for their effect. The command is in `etcdutl` and not
-//! in `etcdctl` because it must read data files. It does not manage processes itself: the operator passes the
-//! commands that stop and start them (systemd, Compose, a script). It never writes to a data directory. In the
-//! cluster it only moves the leader and, with `replace`, changes the membership.
+//! [`running_program`] reads the flags of a running member, [`settings`] checks them, [`data_dir`] inspects the data of
+//! a stopped member, and [`steps`] runs the operator's commands and waits for their effect.
+//!
+//! The command is in `etcdutl` and not in `etcdctl` because it must read data files. It does not manage processes
+//! itself: the operator passes the commands that stop and start them (systemd, Compose, a script). It never writes to a
+//! data directory. In the cluster it only moves the leader and, with `replace`, changes the membership.
 
 mod blocker;
 mod checker;
@@ -15,6 +16,7 @@ mod data_dir;
 pub mod flags;
 mod peers;
 mod running_program;
+mod settings;
 mod steps;
 
 use std::path::PathBuf;
@@ -126,8 +128,17 @@ async fn check(cluster: &Cluster, values: &ParsedFlags, limit: Duration) -> Resu
         say(&line);
     }
     let target = values.text("member");
+    // With `--member`, the settings of the others do not concern the next step.
+    let check_settings = |observed: &ClusterStatus| match target.is_empty() {
+        true => settings::check(&observed.members),
+        false => settings::check(observed.find(&target).ok()),
+    };
+    for note in check_settings(&observed).notes {
+        say(&note);
+    }
     let outcome = wait_healthy(cluster, limit, |observed| {
         let mut reasons = checker::health(observed);
+        reasons.extend(check_settings(observed).blockers);
         reasons.extend(checker::version_unknown(observed));
         if !target.is_empty() {
             match observed.find(&target) {
@@ -188,6 +199,13 @@ async fn step(
         reasons
     };
     let (before, member) = &wait_ready(cluster, &values.text("member"), limit, blockers).await?;
+    if to.is_none() {
+        let findings = settings::check([member]);
+        findings.notes.iter().for_each(|note| say(note));
+        if !findings.blockers.is_empty() {
+            return Err(refused(&findings.blockers));
+        }
+    }
     let step = Step {
         cluster,
         before,

@@ -2,7 +2,10 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+/// The database within a data directory.
+const DATABASE: &str = "member/snap/db";
 
 /// The command line and the environment of a program.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -11,6 +14,20 @@ pub struct RunningProgram {
     pub arguments: Vec<String>,
     /// The variables that set flags (`ETCD_…`).
     pub variables: Vec<(String, String)>,
+    /// The program's directory in `/proc`.
+    pub process: PathBuf,
+}
+
+impl RunningProgram {
+    /// Returns the path under which this process finds a file of the program, which may run in a container.
+    pub fn locate(&self, path: &str) -> String {
+        let base = if path.starts_with('/') {
+            "root"
+        } else {
+            "cwd/"
+        };
+        format!("{}/{base}{path}", self.process.display())
+    }
 }
 
 /// Finds the program that has the member's database open. Returns `None` if there is none, or if this user has no
@@ -18,22 +35,37 @@ pub struct RunningProgram {
 ///
 /// Files are compared by their inodes, because a container may have the database under another path.
 pub fn find(data_dir: &Path) -> Option<RunningProgram> {
-    let database = fs::metadata(data_dir.join("member/snap/db")).ok()?;
+    let database = fs::metadata(data_dir.join(DATABASE)).ok()?;
     let is_database = |path: &Path| {
         fs::metadata(path)
             .is_ok_and(|file| (file.dev(), file.ino()) == (database.dev(), database.ino()))
     };
+    with_open_file(is_database).next()
+}
+
+/// Returns the programs that have the database of any member open, as far as this user may inspect them.
+pub fn all() -> impl Iterator<Item = RunningProgram> {
+    with_open_file(|path| fs::read_link(path).is_ok_and(|file| file.ends_with(DATABASE)))
+}
+
+fn with_open_file(is_wanted: impl Fn(&Path) -> bool) -> impl Iterator<Item = RunningProgram> {
     let own = std::process::id().to_string();
-    let process = fs::read_dir("/proc").ok()?.flatten().find(|process| {
-        let name = process.file_name();
-        let is_process = name.to_string_lossy().bytes().all(|b| b.is_ascii_digit());
-        is_process
-            && *name != *own
-            && fs::read_dir(process.path().join("fd"))
-                .is_ok_and(|files| files.flatten().any(|file| is_database(&file.path())))
-    })?;
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    processes
+        .filter(move |process| {
+            let name = process.file_name();
+            let is_process = name.to_string_lossy().bytes().all(|b| b.is_ascii_digit());
+            is_process
+                && *name != *own
+                && fs::read_dir(process.path().join("fd"))
+                    .is_ok_and(|files| files.flatten().any(|file| is_wanted(&file.path())))
+        })
+        .filter_map(|process| inspect(process.path()))
+}
+
+fn inspect(process: PathBuf) -> Option<RunningProgram> {
     let read = |name: &str| -> Option<Vec<String>> {
-        let bytes = fs::read(process.path().join(name)).ok()?;
+        let bytes = fs::read(process.join(name)).ok()?;
         let items = bytes
             .strip_suffix(b"\0")
             .unwrap_or(&bytes)
@@ -53,6 +85,7 @@ pub fn find(data_dir: &Path) -> Option<RunningProgram> {
             .filter(|(name, _)| name.starts_with("ETCD_"))
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect(),
+        process,
     })
 }
 
@@ -86,6 +119,7 @@ mod tests {
             Some(RunningProgram {
                 arguments: vec!["60".to_owned()],
                 variables: vec![("ETCD_NAME".to_owned(), "m 0".to_owned())],
+                process: format!("/proc/{}", program.id()).into(),
             })
         );
     }

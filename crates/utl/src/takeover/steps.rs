@@ -109,6 +109,7 @@ impl Step<'_> {
         RunningProgram {
             arguments: new.arguments,
             variables: new.variables,
+            ..RunningProgram::default()
         }
     }
 
