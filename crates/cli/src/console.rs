@@ -31,9 +31,9 @@ pub fn line(text: &str) {
     out(&bytes);
 }
 
-/// Writes a line to standard error. An error is ignored, because it could not be reported.
+/// Writes a line to standard error, without secrets. An error is ignored, because it could not be reported.
 pub fn err(text: &str) {
-    let _ = writeln!(stderr(), "{text}");
+    let _ = writeln!(stderr(), "{}", crate::secret::hide(text));
 }
 
 /// A time that is formatted in UTC.

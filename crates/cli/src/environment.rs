@@ -8,9 +8,9 @@ fn text(bytes: OsString) -> String {
     bytes.to_string_lossy().into_owned()
 }
 
-/// Returns the program's name and its arguments.
+/// Returns the program's name and its arguments for output, without secrets.
 pub fn command_line() -> Vec<String> {
-    std::env::args_os().map(text).collect()
+    crate::secret::shown_arguments(std::env::args_os().map(text))
 }
 
 /// Returns the names and values of all variables.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::arguments::{Argument, Arguments, Syntax};
-use crate::go_text;
+use crate::{go_text, secret};
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -244,11 +244,11 @@ impl ParsedFlags {
             }
         }
         // With its bytes replaced, the value of a flag would name another file or another key.
-        let mut binary = words.iter().filter(|word| str::from_utf8(word).is_err());
-        match binary.find(|word| !operands.contains(word)) {
-            Some(word) => Err(wrong(format!(
+        let is_invalid = |word: &Vec<u8>| str::from_utf8(word).is_err() && !operands.contains(word);
+        match words.iter().position(is_invalid) {
+            Some(at) => Err(wrong(format!(
                 "{} is not UTF-8, which the value of a flag must be",
-                go_text::quote(word)
+                secret::hidden_argument(words, at).unwrap_or_else(|| go_text::quote(&words[at]))
             ))),
             None => Ok(operands),
         }
@@ -266,6 +266,8 @@ impl ParsedFlags {
                 if name == 'h' {
                     return Err(ParseError::Help);
                 }
+                // As in `-password=…` and `-uroot:…`, a secret may follow.
+                let text = text.split(['=', ':']).next().unwrap_or_default();
                 return Err(wrong(format!(
                     "unknown shorthand flag: '{name}' in -{text}"
                 )));

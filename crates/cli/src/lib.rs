@@ -18,6 +18,7 @@ pub mod output_format;
 pub mod program;
 pub mod progress;
 pub mod removed_flags;
+pub mod secret;
 mod similar;
 pub mod table;
 pub mod usage;

@@ -116,7 +116,7 @@ impl Channel {
         }
         let token = match &config.token {
             Some(token) => {
-                Some(HeaderValue::try_from(token.as_str()).map_err(|_| ConfigError::Token)?)
+                Some(HeaderValue::try_from(token.expose()).map_err(|_| ConfigError::Token)?)
             }
             None => None,
         };

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ferrite_cli::secret::Secret;
 use ferrite_tls::ClientTls;
 
 use crate::observer::Observer;
@@ -51,7 +52,7 @@ pub struct Config {
     /// Members that know no leader must reject the calls.
     pub require_leader: bool,
     /// An auth token to send with each call.
-    pub token: Option<String>,
+    pub token: Option<Secret>,
     /// TLS configuration. It is always used for `https://` and `unixs://` (with the system's CAs if this is `None`),
     /// never for `http://`, and for other endpoints if it is set.
     pub tls: Option<Arc<ClientTls>>,

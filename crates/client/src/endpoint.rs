@@ -101,6 +101,17 @@ impl Endpoint {
         })
     }
 
+    /// Whether this endpoint is the address of `known`, and has TLS if that has. `has_tls` says whether TLS is configured.
+    #[must_use]
+    pub fn is_covered_by(&self, known: &Self, has_tls: bool) -> bool {
+        let is_encrypted = |endpoint: &Self| match endpoint.security {
+            Security::Plain => false,
+            Security::Tls => true,
+            Security::IfConfigured => has_tls,
+        };
+        self.address == known.address && (is_encrypted(self) || !is_encrypted(known))
+    }
+
     /// Whether the scheme requires TLS.
     pub(crate) fn asks_for_tls(&self) -> bool {
         self.security == Security::Tls

@@ -9,6 +9,7 @@ use std::net::IpAddr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ferrite_cli::secret::Secret;
 use ferrite_net::url::{UrlParts, split_target};
 use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -25,7 +26,7 @@ pub(crate) struct HttpProxy {
     /// Host and port.
     address: String,
     /// The value of `Proxy-Authorization`.
-    authorization: Option<String>,
+    authorization: Option<Secret>,
 }
 
 fn variable(names: [&str; 2]) -> String {
@@ -123,7 +124,7 @@ impl HttpProxy {
             let (name, password) = user.split_once(':').unwrap_or((user, ""));
             let decoded = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
             let pair = format!("{}:{}", decoded(name), decoded(password));
-            format!("Basic {}", STANDARD.encode(pair))
+            Secret::from(format!("Basic {}", STANDARD.encode(pair)))
         });
         HttpProxy {
             address,
@@ -138,7 +139,7 @@ impl HttpProxy {
     pub(crate) async fn connect(&self, target: &str) -> io::Result<TcpStream> {
         let mut stream = ferrite_net::dial(&self.address).await?;
         let mut request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n");
-        if let Some(authorization) = &self.authorization {
+        if let Some(authorization) = self.authorization.as_ref().map(Secret::expose) {
             request.push_str(&format!("Proxy-Authorization: {authorization}\r\n"));
         }
         request.push_str("\r\n");
@@ -206,6 +207,6 @@ mod tests {
         let with_user = read("http://me:p%40ss@proxy:1/");
         assert_eq!(with_user.address, "proxy:1");
         let expected = format!("Basic {}", STANDARD.encode("me:p@ss"));
-        assert_eq!(with_user.authorization, Some(expected));
+        assert_eq!(with_user.authorization, Some(expected.into()));
     }
 }

@@ -1,5 +1,5 @@
 //! Named connections: a file with the values of global flags by the name of a context. The flags on the command line
-//! and the environment variables take precedence over a context.
+//! and the environment variables take precedence over a context. Its credentials are used only with its own endpoints.
 //!
 //! The file is `etcdctl/contexts.json` in the user's configuration directory. Only its owner can read it, because it
 //! may contain passwords.
@@ -11,21 +11,34 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use ferrite_cli::flags::{Flag, ParsedFlags, Value};
+use ferrite_client::Endpoint;
 use serde::{Deserialize, Serialize};
 
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::flags::GLOBAL;
+use crate::session::unquoted;
 
 /// The flag that selects a context.
 const FLAG: &str = "context";
 /// Global flags that concern the output and not the connection. A context does not contain them.
 const OUTPUT_FLAGS: [&str; 4] = [FLAG, "debug", "hex", "write-out"];
 /// Flags that name files. A context stores their absolute paths, so that it works in every directory.
-const FILES: [&str; 3] = ["cert", "key", "cacert"];
+const FILES: [&str; 4] = ["cert", "key", "cacert", "cluster-secret-file"];
+/// Flags with which a client proves who it is.
+const CREDENTIALS: [&str; 6] = [
+    "user",
+    "password",
+    "auth-jwt-token",
+    "cert",
+    "key",
+    "cluster-secret-file",
+];
+/// Flags that say where the members are.
+const ADDRESSES: [&str; 3] = ["endpoints", "discovery-srv", "discovery-srv-name"];
 /// Groups of flags that belong together. If one flag of a group is set explicitly, a context sets none of that group.
 const GROUPS: [&[&str]; 3] = [
-    &["endpoints", "discovery-srv", "discovery-srv-name"],
+    &ADDRESSES,
     &["user", "password", "auth-jwt-token"],
     &["cert", "key"],
 ];
@@ -171,14 +184,47 @@ pub fn apply(values: &mut ParsedFlags) -> Result<(), Failure> {
         let group = group.copied().unwrap_or_default();
         values.changed(flag) || group.iter().any(|flag| values.changed(flag))
     };
-    let free: Vec<(&'static Flag, &String)> = connection_flags()
-        .filter(|flag| !taken(flag.name))
-        .filter_map(|flag| Some((flag, settings.get(flag.name)?)))
-        .collect();
-    for (flag, text) in free {
-        values.set(flag, text).map_err(|error| {
-            Failure::args(format!("context {name:?}, --{}: {error}", flag.name))
-        })?;
+    let stored = connection_flags().filter_map(|flag| Some((flag, settings.get(flag.name)?)));
+    let stored: Vec<(&'static Flag, &String)> = stored.collect();
+    let set = |values: &mut ParsedFlags, &(flag, text): &(&'static Flag, &String)| {
+        let invalid = |error| Failure::args(format!("context {name:?}, --{}: {error}", flag.name));
+        values.set(flag, text).map_err(invalid)
+    };
+    let mut own = ParsedFlags::new(connection_flags().collect());
+    stored.iter().try_for_each(|it| set(&mut own, it))?;
+    let mut free = Vec::from_iter(stored.iter().filter(|(flag, _)| !taken(flag.name)));
+    let is_credential = |flag: &Flag| CREDENTIALS.contains(&flag.name);
+    if free.iter().any(|(flag, _)| is_credential(flag)) && !stays_within(values, &own) {
+        console::err(&format!(
+            "Warning: the credentials of context {name:?} are not used, because the command has other endpoints"
+        ));
+        free.retain(|(flag, _)| !is_credential(flag));
     }
-    Ok(())
+    free.into_iter().try_for_each(|it| set(values, it))
+}
+
+/// Whether a command calls only endpoints of its context, and none without the TLS that the context has.
+fn stays_within(command: &ParsedFlags, context: &ParsedFlags) -> bool {
+    if !ADDRESSES.iter().any(|flag| command.changed(flag)) {
+        return true;
+    }
+    if !command.text("discovery-srv").is_empty() {
+        return ADDRESSES
+            .iter()
+            .all(|flag| command.get(flag) == context.get(flag));
+    }
+    // The default of `--endpoints` is not a member of a cluster that DNS lists.
+    if !context.text("discovery-srv").is_empty() && !context.changed("endpoints") {
+        return false;
+    }
+    let has_tls = FILES.iter().any(|flag| !context.text(flag).is_empty())
+        || context.bool("insecure-skip-tls-verify")
+        || !context.bool("insecure-transport");
+    let endpoints = |values: &ParsedFlags| {
+        let texts = values.list("endpoints");
+        Vec::from_iter(texts.iter().map(|text| Endpoint::parse(&unquoted(text))))
+    };
+    let known = endpoints(context);
+    let is_known = |it: &Endpoint| known.iter().any(|known| it.is_covered_by(known, has_tls));
+    endpoints(command).iter().all(is_known)
 }

@@ -5,7 +5,7 @@ use crate::console;
 use crate::exit::{self, Failure};
 use crate::go_text::quote;
 use ferrite_cli::flags::{Flag, ParsedFlags};
-use ferrite_cli::{arguments, environment};
+use ferrite_cli::{arguments, environment, secret};
 
 const PREFIX: &str = "ETCDCTL_";
 /// Environment variable that selects the command set of version 2 or 3. The container image sets it.
@@ -47,7 +47,10 @@ pub fn apply(values: &mut ParsedFlags, inherited: &[&'static Flag]) -> Result<()
             _ => console::log(
                 "warn",
                 "unrecognized environment variable",
-                &[("environment-variable", &format!("{name}={value}"))],
+                &[(
+                    "environment-variable",
+                    &secret::unknown_variable(&name, &value),
+                )],
             ),
         }
     }

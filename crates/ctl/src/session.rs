@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_cli::program::Invocation;
+use ferrite_cli::secret::{self, Secret};
 use ferrite_client::flags::tls_info;
 use ferrite_client::tls::{ClientTls, TlsInfo};
 use ferrite_client::{Client, Config, RetryPolicy, srv};
@@ -28,7 +29,7 @@ pub struct Session {
     /// The trimmed values of `--endpoints`.
     pub endpoints: Vec<String>,
     discovered: OnceCell<Vec<String>>,
-    credentials: Option<(String, String)>,
+    credentials: Option<(String, Secret)>,
     base: Config,
     log: ClientLog,
 }
@@ -71,7 +72,7 @@ impl Session {
         let credentials = if token.is_empty() {
             credentials(&values.text("user"), &values.text("password"), "Password: ")?
         } else {
-            base.token = Some(token);
+            base.token = Some(token.into());
             None
         };
         let form = OutputFormat::parse(&values.text("write-out")).ok_or_else(|| Failure {
@@ -195,7 +196,7 @@ impl Session {
         connect(config, self.members().await?, self.user()).await
     }
 
-    fn user(&self) -> Option<&(String, String)> {
+    fn user(&self) -> Option<&(String, Secret)> {
         self.credentials.as_ref()
     }
 
@@ -216,10 +217,10 @@ impl Session {
 }
 
 /// Returns an endpoint without surrounding white space and quotes. Files with environment variables often contain
-/// quotes, which not every program removes.
-fn unquoted(endpoint: &str) -> String {
+/// quotes, which not every program removes. Commands print their endpoints, so the password of a URL, which no client uses, is hidden.
+pub fn unquoted(endpoint: &str) -> String {
     let quotes = |c: char| c.is_whitespace() || matches!(c, '"' | '\'');
-    endpoint.trim_matches(quotes).to_owned()
+    secret::hide(endpoint.trim_matches(quotes)).into_owned()
 }
 
 /// Looks up the members in DNS if `--discovery-srv` is set.
@@ -249,7 +250,7 @@ async fn discover(values: &ParsedFlags) -> Result<Vec<String>, Failure> {
 async fn connect(
     mut config: Config,
     endpoints: Vec<String>,
-    credentials: Option<&(String, String)>,
+    credentials: Option<&(String, Secret)>,
 ) -> Result<Client, Failure> {
     config.endpoints = endpoints;
     let dial_timeout = config.dial_timeout;
@@ -257,7 +258,7 @@ async fn connect(
     let Some((name, password)) = credentials else {
         return Ok(client);
     };
-    let login = client.login(name, password);
+    let login = client.login(name, password.expose());
     let result = match dial_timeout {
         Duration::ZERO => Ok(login.await),
         limit => tokio::time::timeout(limit, login).await,
@@ -312,6 +313,8 @@ fn show_settings(values: &ParsedFlags) {
     flags.sort_by_key(|f| f.name);
     for flag in flags {
         if let Some(value) = values.get(flag.name) {
+            let value = value.to_string();
+            let value = secret::shown(flag.name, &value);
             console::err(&format!("{}={value}", env::variable(flag.name)));
         }
     }
@@ -322,7 +325,7 @@ fn credentials(
     user: &str,
     password: &str,
     question: &str,
-) -> Result<Option<(String, String)>, Failure> {
+) -> Result<Option<(String, Secret)>, Failure> {
     if user.is_empty() {
         return Ok(None);
     }
@@ -336,5 +339,5 @@ fn credentials(
         })?;
         (user, password)
     };
-    Ok((!user.is_empty() && !password.is_empty()).then(|| (user.to_owned(), password)))
+    Ok((!user.is_empty() && !password.is_empty()).then(|| (user.to_owned(), password.into())))
 }

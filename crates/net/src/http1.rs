@@ -20,6 +20,7 @@ use tokio::sync::Semaphore;
 
 use crate::half_close::{self, WatchedHandler, WatchedStream};
 use crate::socket::Io;
+use crate::web_pages::WithoutWebPages;
 
 /// Pause after a failed accept. The process is probably out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -45,16 +46,21 @@ impl Default for Server {
 }
 
 impl Server {
-    /// Returns the future that serves one connection. The end of its input ends the call.
-    pub fn serve<S: Io, H, B>(self, stream: S, handler: H) -> server::Connection<TokioIo<S>, H>
+    /// Returns the future that serves one connection of a member. The end of its input ends the call. Web pages are refused.
+    pub fn serve<S: Io, H, B>(
+        self,
+        stream: S,
+        handler: H,
+    ) -> server::Connection<TokioIo<S>, WithoutWebPages<H>>
     where
         H: Service<Request<Incoming>, Response = Response<B>, Error: Into<BoxError>>,
-        B: Body<Error: Into<BoxError>> + 'static,
+        B: Body<Error: Into<BoxError>> + Default + 'static,
     {
-        (self.builder()).serve_connection(TokioIo::new(stream), handler)
+        (self.builder()).serve_connection(TokioIo::new(stream), WithoutWebPages(handler))
     }
 
-    /// Like [`Server::serve`], for a client that may close its sending side and still read the response.
+    /// Like [`Server::serve`], for a client. It may close its sending side and still read the response. The handler decides about
+    /// web pages.
     pub fn serve_client<S: Io + AsFd, H, B>(
         self,
         stream: S,

@@ -16,6 +16,7 @@ pub mod reverse;
 mod socket;
 pub mod srv;
 mod stream;
+pub mod web_pages;
 
 pub use dial::{dial, dial_addresses, dial_listed};
 pub use ferrite_go_text::address::{join_host_port, split_host_port};

@@ -1,5 +1,5 @@
-//! Formats requests for the log like etcd: in protobuf's text format, without passwords, and with the sizes of values
-//! instead of the values. The output must never contain either.
+//! Formats requests for the log like etcd: in protobuf's text format, without passwords and tokens, and with the sizes of
+//! values instead of the values. The output must never contain any of the three.
 //!
 //! As in etcd, there are two formats: puts and comparisons of values use the older one (a space after every field, octal
 //! escapes), all other messages the newer one.
@@ -294,10 +294,7 @@ pub fn internal(request: &pb::InternalRaftRequest) -> String {
     } else if let Some(revoke) = &request.lease_revoke {
         format!("lease_revoke:<id:{:016x}>", revoke.id)
     } else if let Some(login) = &request.authenticate {
-        format!(
-            "authenticate:<name:{} simple_token:{}>",
-            login.name, login.simple_token
-        )
+        format!("authenticate:<name:{}>", login.name)
     } else if let Some(add) = &request.auth_user_add {
         format!("auth_user_add:<name:{}>", add.name)
     } else if let Some(change) = &request.auth_user_change_password {

@@ -8,7 +8,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::call::{Caller, strip_status};
 use crate::leader::{LeaderMonitor, no_leader};
-use crate::namespace::Namespace;
+use crate::namespace::{Namespace, outside_namespace};
 use crate::renewer::{KeepAliveResult, Renewer};
 
 /// Maximum number of responses queued for a client.
@@ -35,6 +35,23 @@ impl LeaseService {
             leader,
         }
     }
+
+    /// A revocation deletes the keys of the lease, so they must all be in the namespace.
+    async fn check_revocation(&self, caller: &Caller, id: i64) -> Result<(), Status> {
+        if self.namespace.is_empty() {
+            return Ok(());
+        }
+        let request = caller.request(pb::LeaseTimeToLiveRequest { id, keys: true });
+        let answer = self.client.lease().lease_time_to_live(request).await;
+        let keys = answer
+            .map_err(|status| strip_status(&status))?
+            .into_inner()
+            .keys;
+        match keys.iter().all(|key| self.namespace.contains(key)) {
+            true => Ok(()),
+            false => Err(outside_namespace("LeaseRevoke")),
+        }
+    }
 }
 
 #[tonic::async_trait]
@@ -56,7 +73,9 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let request = Caller::of(request.metadata()).request(request.into_inner());
+        let caller = Caller::of(request.metadata());
+        self.check_revocation(&caller, request.get_ref().id).await?;
+        let request = caller.request(request.into_inner());
         let answer = self.client.lease().lease_revoke(request).await;
         answer
             .map(|answer| Response::new(answer.into_inner()))

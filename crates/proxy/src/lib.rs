@@ -5,11 +5,13 @@
 //!
 //! A KV call passes through independent layers: [`kv`] with its cache, then [`leasing`], [`namespace`], [`ordering`],
 //! and finally a member ([`call::ClientKv`]). Watches and lease keep-alives of several clients are combined
-//! ([`watch`], [`lease`]). All other calls are forwarded unchanged ([`services`]).
+//! ([`watch`], [`lease`]). All other calls are forwarded unchanged ([`services`]). With a namespace, locks and elections get its prefix,
+//! and calls that reach beyond it are refused.
 
 pub mod cache;
 pub mod call;
 pub mod cluster;
+mod concurrency;
 pub mod kv;
 pub mod leader;
 pub mod lease;

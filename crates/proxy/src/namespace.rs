@@ -64,18 +64,24 @@ impl Namespace {
     /// Removes the prefix from a key. A key outside the namespace, which no request can return, stays unchanged.
     #[must_use]
     pub fn strip(&self, key: &Bytes) -> Bytes {
-        if key.starts_with(&self.0) {
+        if self.contains(key) {
             key.slice(self.0.len()..)
         } else {
             key.clone()
         }
     }
 
+    /// Whether a key of the cluster is in the namespace.
+    #[must_use]
+    pub fn contains(&self, key: &[u8]) -> bool {
+        key.starts_with(&self.0)
+    }
+
     /// Returns the keys that are in the namespace, without the prefix.
     #[must_use]
     pub fn filter_keys(&self, keys: Vec<Bytes>) -> Vec<Bytes> {
         keys.into_iter()
-            .filter(|key| key.starts_with(&self.0))
+            .filter(|key| self.contains(key))
             .map(|key| self.strip(&key))
             .collect()
     }
@@ -149,6 +155,13 @@ impl Namespace {
 /// The error for a request with an empty key. The prefix would hide this mistake from the member.
 fn no_key() -> Status {
     Status::invalid_argument("etcdserver: key is not provided")
+}
+
+/// The error for a call that would concern keys of other namespaces.
+pub(crate) fn outside_namespace(call: &str) -> Status {
+    Status::permission_denied(format!(
+        "{call} reaches beyond the --namespace of this proxy: send the call to a member"
+    ))
 }
 
 /// A KV service that is restricted to one namespace.

@@ -11,6 +11,8 @@ use ferrite_metrics::Metrics;
 use ferrite_proto::etcdserverpb::kv_server::KvServer;
 use ferrite_proto::etcdserverpb::lease_server::LeaseServer;
 use ferrite_proto::etcdserverpb::watch_server::WatchServer;
+use ferrite_proto::v3electionpb::election_server::ElectionServer;
+use ferrite_proto::v3lockpb::lock_server::LockServer;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
 use prost::Message as _;
@@ -21,11 +23,12 @@ use tower_service::Service as _;
 
 use crate::call::{ClientKv, SharedKv, strip_status};
 use crate::cluster::{Advertised, ProxyRegistry};
+use crate::concurrency::ConcurrencyService;
 use crate::kv::KvService;
 use crate::leader::LeaderMonitor;
 use crate::lease::LeaseService;
 use crate::leasing::LeasingKv;
-use crate::namespace::{Namespace, NamespacedKv};
+use crate::namespace::{Namespace, NamespacedKv, outside_namespace};
 use crate::ordering::OrderedKv;
 use crate::watch::WatchService;
 
@@ -33,6 +36,15 @@ use crate::watch::WatchService;
 pub const RECEIVE_MAX: usize = 4 << 20;
 /// Length of gRPC's message prefix: a compression flag and the message length.
 const PREFIX_BYTES: usize = 5;
+/// The calls that a proxy with a namespace forwards. They neither reveal nor change keys, and grant no access to keys.
+const WITHOUT_KEYS: [(&str, &str); 6] = [
+    ("etcdserverpb.Auth", "Authenticate"),
+    ("etcdserverpb.Auth", "AuthStatus"),
+    ("etcdserverpb.Cluster", "MemberList"),
+    ("etcdserverpb.Maintenance", "Alarm"),
+    ("etcdserverpb.Maintenance", "Defragment"),
+    ("etcdserverpb.Maintenance", "Status"),
+];
 
 /// Settings from the flags.
 #[derive(Debug, Clone, Default)]
@@ -54,6 +66,11 @@ pub struct Services {
     kv: KvServer<KvService>,
     watch: WatchServer<WatchService>,
     lease: LeaseServer<LeaseService>,
+    has_namespace: bool,
+    /// Used only with a namespace.
+    lock: LockServer<ConcurrencyService>,
+    /// Used only with a namespace.
+    election: ElectionServer<ConcurrencyService>,
     proxies: ProxyRegistry,
     store: SharedKv,
     leased: Option<Arc<LeasingKv>>,
@@ -108,11 +125,15 @@ impl Services {
             Arc::clone(metrics),
         );
         let lease = LeaseService::new(client.clone(), namespace.clone(), leader);
+        let concurrency = ConcurrencyService::new(client.clone(), namespace.clone());
         Services {
             channel: client.channel().clone(),
             kv: server!(KvServer, kv_service),
             watch: server!(WatchServer, watch),
             lease: server!(LeaseServer, lease),
+            has_namespace: !namespace.is_empty(),
+            lock: server!(LockServer, concurrency.clone()),
+            election: server!(ElectionServer, concurrency),
             proxies: ProxyRegistry::start(&client, &kv, &namespace, settings.advertised),
             store,
             leased,
@@ -124,6 +145,12 @@ impl Services {
         if let Some(leased) = &self.leased {
             leased.release_all().await;
         }
+    }
+
+    /// Whether the clients see only a namespace.
+    #[must_use]
+    pub fn has_namespace(&self) -> bool {
+        self.has_namespace
     }
 
     /// The KV service as clients see it, but always answered by members.
@@ -146,6 +173,10 @@ impl Services {
             ("etcdserverpb.KV", _) => self.kv.clone().call(request).await?,
             ("etcdserverpb.Watch", _) => self.watch.clone().call(request).await?,
             ("etcdserverpb.Lease", _) => self.lease.clone().call(request).await?,
+            ("v3lockpb.Lock", _) if self.has_namespace => self.lock.clone().call(request).await?,
+            ("v3electionpb.Election", _) if self.has_namespace => {
+                self.election.clone().call(request).await?
+            }
             ("etcdserverpb.Cluster", "MemberPromote") => {
                 Status::unknown("not implemented").into_http()
             }
@@ -161,7 +192,10 @@ impl Services {
                 | "v3lockpb.Lock"
                 | "v3electionpb.Election",
                 _,
-            ) => self.forward(request).await,
+            ) => match self.has_namespace && !WITHOUT_KEYS.contains(&(service, method)) {
+                true => outside_namespace(method).into_http(),
+                false => self.forward(request).await,
+            },
             _ => return Ok(None),
         };
         Ok(Some(answer))

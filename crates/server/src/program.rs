@@ -17,7 +17,7 @@ use crate::telemetry::audit;
 use crate::telemetry::log;
 use crate::telemetry::log::output::open_targets;
 use ferrite_cli::arguments::SHADOWED;
-use ferrite_cli::environment;
+use ferrite_cli::{environment, secret};
 use ferrite_node::StartError;
 use ferrite_os::stdio::{stderr, stdout};
 
@@ -32,7 +32,7 @@ const WITNESS_MEMORY_BYTES: u64 = 20 << 20;
 
 fn say(mut out: impl std::io::Write, text: &str) {
     // The reader may have closed the pipe.
-    let _closed = writeln!(out, "{text}");
+    let _closed = writeln!(out, "{}", secret::hide(text));
 }
 
 /// Aborts the process when any thread panics. In release builds, the profile already does this.
@@ -54,11 +54,16 @@ fn not_utf8(what: &str) -> FlagError {
 }
 
 fn arguments() -> Result<Vec<String>, FlagError> {
-    let given = std::env::args_os()
-        .skip(1)
-        .map(std::ffi::OsString::into_string);
-    let texts: Result<Vec<String>, _> = given.collect();
-    texts.map_err(|argument| not_utf8(&format!("the argument {argument:?}")))
+    let given: Vec<_> = std::env::args_os().skip(1).collect();
+    let bytes: Vec<&[u8]> = given.iter().map(|it| it.as_encoded_bytes()).collect();
+    let texts = given.iter().enumerate().map(|(at, argument)| {
+        argument.to_str().map(str::to_owned).ok_or_else(|| {
+            let shown =
+                secret::hidden_argument(&bytes, at).unwrap_or_else(|| format!("{argument:?}"));
+            not_utf8(&format!("the argument {shown}"))
+        })
+    });
+    texts.collect()
 }
 
 /// Reads the settings. Variables that set nothing may hold any bytes.

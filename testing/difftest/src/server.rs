@@ -69,7 +69,7 @@ impl Server {
                 config.max_send_bytes = SEND_BYTES_MAX;
                 // With a configured token, the client does not fetch a new one after an error. So each error is
                 // seen, and only once.
-                config.token = Some("none yet".to_owned());
+                config.token = Some("none yet".into());
                 let client = Client::new(config).expect("loopback endpoints are good");
                 client.channel().set_token(None);
                 client

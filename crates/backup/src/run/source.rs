@@ -419,5 +419,6 @@ async fn ask(client: &Client, checks: &mixed::Checks) -> Result<Answer, Status> 
 /// etcd does not answer a call whose token is from a cluster with a longer log. Without a token, the client logs in again.
 fn forget_token(client: &Client) {
     let channel = client.channel();
-    channel.set_token(channel.config().token.clone());
+    let configured = channel.config().token.as_ref();
+    channel.set_token(configured.map(|token| token.expose().to_owned()));
 }

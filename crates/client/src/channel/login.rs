@@ -4,6 +4,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use ferrite_cli::secret::Secret;
 use ferrite_proto::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient};
 use http::header::AUTHORIZATION;
 use http::request::Parts;
@@ -27,7 +28,7 @@ pub(super) fn can_help(call: &Parts) -> bool {
 #[derive(Clone)]
 pub(super) struct Credentials {
     name: String,
-    password: String,
+    password: Secret,
 }
 
 type Login<'a> = Pin<Box<dyn Future<Output = Result<(), Status>> + Send + 'a>>;
@@ -37,7 +38,7 @@ impl Channel {
     pub(crate) async fn log_in_as(&self, name: &str, password: &str) -> Result<(), Status> {
         let credentials = Credentials {
             name: name.to_owned(),
-            password: password.to_owned(),
+            password: password.into(),
         };
         self.shared.set_credentials(Some(credentials));
         self.shared.log_in().await
@@ -69,6 +70,7 @@ impl Shared {
             let channel = Channel {
                 shared: Arc::clone(self),
             };
+            let password = password.expose().to_owned();
             let request = AuthenticateRequest { name, password };
             match AuthClient::new(channel.clone()).authenticate(request).await {
                 Ok(response) => channel.set_token(Some(response.into_inner().token)),

@@ -1,16 +1,12 @@
 //! `context …`: manages named connections.
 
 use ferrite_cli::program::Invocation;
+use ferrite_cli::secret::{has_cluster_secret, hide, shown};
 
 use super::{Words, text};
 use crate::console;
 use crate::contexts::{self, Contexts, Settings};
 use crate::exit::Failure;
-
-/// Settings that are secrets. The setting `user` may contain a password too.
-const SECRETS: [&str; 2] = ["password", "auth-jwt-token"];
-/// Printed in place of a secret.
-const HIDDEN: &str = "***";
 
 fn name(words: &Words, command: &str) -> Result<String, Failure> {
     match words {
@@ -29,6 +25,11 @@ pub async fn add(call: &Invocation) -> Result<(), Failure> {
         return Err(Failure::args(
             "context add needs the flags to store, such as --endpoints",
         ));
+    }
+    if let Some((flag, _)) = settings.iter().find(|(_, value)| has_cluster_secret(value)) {
+        return Err(Failure::args(format!(
+            "--{flag} contains a cluster secret: put the secret into a file, and name that with --cluster-secret-file"
+        )));
     }
     let secret = secret(&settings);
     let mut all = Contexts::load()?;
@@ -108,17 +109,9 @@ pub async fn list(call: &Invocation) -> Result<(), Failure> {
 pub async fn show(call: &Invocation) -> Result<(), Failure> {
     let name = name(&call.words, "show")?;
     for (flag, value) in Contexts::load()?.get(&name)? {
-        console::line(&format!("--{flag}={}", shown(flag, value)));
+        console::line(&format!("--{flag}={}", hide(&shown(flag, value))));
     }
     Ok(())
-}
-
-fn shown(flag: &str, value: &str) -> String {
-    match value.split_once(':') {
-        _ if SECRETS.contains(&flag) => HIDDEN.to_owned(),
-        Some((user, _)) if flag == "user" => format!("{user}:{HIDDEN}"),
-        _ => value.to_owned(),
-    }
 }
 
 #[cfg(test)]

@@ -179,7 +179,7 @@ fn environment_variables_set_flags() {
     assert!(
         unknown
             .logs
-            .contains("\"msg\":\"unrecognized environment variable\",\"environment-variable\":\"ETCDCTL_FOO=1\""),
+            .contains("\"msg\":\"unrecognized environment variable\",\"environment-variable\":\"ETCDCTL_FOO=***\""),
         "{}",
         unknown.logs
     );

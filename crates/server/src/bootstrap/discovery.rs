@@ -98,7 +98,7 @@ impl Settings {
         let client = Client::new(config).map_err(|error| unusable(error.to_string()))?;
         let logs_in = self.auth_token.is_empty() && !self.password.is_empty();
         if logs_in && !self.user.is_empty() {
-            let login = client.login(&self.user, &self.password);
+            let login = client.login(&self.user, self.password.expose());
             match tokio::time::timeout(limit, login).await {
                 Ok(Ok(())) => {}
                 Ok(Err(status)) => return Err(unusable(status.message().to_owned())),
@@ -478,7 +478,7 @@ mod tests {
         .await;
         assert_eq!((given.max_send_bytes, given.max_recv_bytes), (5, 6));
         // With a configured token, the client does not request one.
-        assert_eq!(given.token.as_deref(), Some("k"));
+        assert_eq!(given.token, Some("k".into()));
         assert!(given.tls.is_some());
         let tls = file("secure: {server-name: s}").tls;
         assert_eq!(tls.map(|tls| tls.server_name).as_deref(), Some("s"));

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ferrite_cli::secret::Secret;
 use ferrite_tls::TlsInfo;
 
 use crate::config::file;
@@ -21,9 +22,9 @@ pub struct Settings {
     /// `None` for unencrypted connections.
     pub(crate) tls: Option<TlsInfo>,
     pub(crate) user: String,
-    pub(crate) password: String,
+    pub(crate) password: Secret,
     /// A token instead of user and password; empty for none.
-    pub(crate) auth_token: String,
+    pub(crate) auth_token: Secret,
     pub(crate) max_send_bytes: Option<usize>,
     pub(crate) max_recv_bytes: Option<usize>,
 }
@@ -71,12 +72,14 @@ impl Settings {
             ..TlsInfo::default()
         };
         let plain = values.bool("discovery-insecure-transport") && tls == TlsInfo::default();
-        let (mut user, mut password) = (text("discovery-user"), text("discovery-password"));
-        if password.is_empty()
-            && let Some((name, rest)) = user.clone().split_once(':')
-        {
-            (user, password) = (name.to_owned(), rest.to_owned());
-        }
+        let (login, password) = (
+            values.secret("discovery-user"),
+            values.secret("discovery-password"),
+        );
+        let (user, password) = match login.expose().split_once(':') {
+            Some((name, rest)) if password.is_empty() => (name.to_owned(), rest.into()),
+            _ => (login.expose().to_owned(), password),
+        };
         Ok(Some(Settings {
             endpoints,
             token,
@@ -87,7 +90,7 @@ impl Settings {
             tls: (!plain).then_some(tls),
             user,
             password,
-            auth_token: text(file::DISCOVERY_AUTH_TOKEN),
+            auth_token: values.secret(file::DISCOVERY_AUTH_TOKEN),
             max_send_bytes: bytes(file::DISCOVERY_SEND),
             max_recv_bytes: bytes(file::DISCOVERY_RECV),
         }))

@@ -11,7 +11,7 @@ use crate::config::feature_gates::Features;
 use crate::config::flags::{FLAGS, Flag, Kind};
 use crate::config::ignored_tls::{self, SECTIONS};
 use crate::config::successors::{self, Successor};
-use crate::config::urls::{Origins, parse_urls};
+use crate::config::urls::{parse_origins, parse_urls};
 use crate::config::yaml::{self, KeyLines, Yaml};
 use crate::config::yaml_text;
 
@@ -710,7 +710,7 @@ fn flag_value(
         }
         (ValueType::Hosts, Yaml::Text(text)) => text.clone(),
         (ValueType::Origins, Yaml::Text(text)) => {
-            Origins::parse(text).map_err(|why| {
+            parse_origins(text).map_err(|why| {
                 FileError::Logged(format!("invalid value {text:?} for {}: {why}", flag.name))
             })?;
             text.clone()

@@ -778,9 +778,9 @@ pub const FLAGS: &[Flag] = &[
     flag(
         "cors",
         Kind::Origins,
-        "*",
+        "",
         SECURITY,
-        "Allowed CORS origins, separated by commas; * allows all.",
+        "Sites whose web pages may call this member, separated by commas; * allows all.",
     ),
     flag(
         "host-whitelist",

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use crate::config::urls::Origins;
+use ferrite_net::web_pages::WebPages;
+
+use crate::config::urls::Url;
 use crate::config::values::Values;
 
 /// Which hosts and origins may use the HTTP endpoints, and which endpoints are enabled.
 #[derive(Debug, Clone, Default)]
 pub struct HttpSettings {
-    /// The allowed CORS origins.
-    pub origins: Origins,
+    /// The web pages that may call.
+    pub web_pages: WebPages,
     /// Host names that requests without TLS may use; `None` allows all.
     pub hosts: Option<BTreeSet<String>>,
     /// Serve the debug and profiling pages.
@@ -26,8 +28,14 @@ pub fn read(values: &Values) -> HttpSettings {
         .split(',')
         .map(str::to_owned)
         .collect();
+    let advertised =
+        ["advertise-client-urls", "initial-advertise-peer-urls"].map(|it| values.urls(it));
+    let own_names = advertised.iter().flatten().filter_map(Url::host);
     HttpSettings {
-        origins: values.origins("cors"),
+        web_pages: WebPages {
+            origins: values.origins("cors"),
+            own_names: own_names.map(str::to_owned).collect(),
+        },
         hosts: (!hosts.contains("*")).then_some(hosts),
         pprof: values.bool("enable-pprof") || values.text("log-level") == "debug",
         gateway: values

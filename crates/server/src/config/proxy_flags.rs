@@ -96,6 +96,10 @@ pub static GRPC_PROXY: &[Flag] = &[
         "namespace",
         "Prefix that is added to all keys of clients; they see no other keys.",
     ),
+    text(
+        "cors",
+        "Sites whose web pages may call the HTTP endpoints, separated by commas; * allows all.",
+    ),
     switch(
         "enable-pprof",
         "Serve /debug/pprof/, which shows the state of every thread.",

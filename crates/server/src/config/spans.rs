@@ -257,10 +257,11 @@ fn timeout(variables: &Variables<'_>, warnings: &mut Vec<String>) -> Duration {
     }
 }
 
-/// Parses the headers. They can contain secrets, so warnings only name them.
+/// Parses the headers. They can contain secrets, also in an invalid name, so warnings only count them.
 fn headers(variables: &Variables<'_>, warnings: &mut Vec<String>) -> HeaderMap {
     let mut headers = HeaderMap::new();
-    for (name, value) in pairs(&variables.exporter("HEADERS").unwrap_or_default()) {
+    let given = pairs(&variables.exporter("HEADERS").unwrap_or_default());
+    for (number, (name, value)) in (1_u32..).zip(given) {
         let header = HeaderName::try_from(name.as_str());
         match (header, HeaderValue::from_bytes(value.as_bytes())) {
             (Ok(name), Ok(mut value)) => {
@@ -268,7 +269,7 @@ fn headers(variables: &Variables<'_>, warnings: &mut Vec<String>) -> HeaderMap {
                 headers.insert(name, value);
             }
             _ => warnings.push(format!(
-                "OTEL_EXPORTER_OTLP_HEADERS: the header {name:?} is ignored because it is invalid"
+                "OTEL_EXPORTER_OTLP_HEADERS: header {number} is ignored because it is invalid"
             )),
         }
     }

@@ -1,9 +1,8 @@
 //! The URLs of listeners and members, validated like in etcd.
 
-use std::collections::BTreeSet;
-
 use ferrite_cli::go_text::quote;
 use ferrite_net::url::{UrlParts, check_peer_url};
+use ferrite_net::web_pages::{Origins, with_port};
 
 /// A URL that a member listens on or advertises.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,28 +90,20 @@ pub fn parse_url_list<'a>(texts: impl IntoIterator<Item = &'a str>) -> Result<Ve
     Ok(urls)
 }
 
-/// The allowed CORS origins.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Origins {
-    /// All origins.
-    #[default]
-    Any,
-    /// Only these.
-    Only(BTreeSet<String>),
-}
-
-impl Origins {
-    /// Parses a list of origins.
-    ///
-    /// # Errors
-    /// Returns etcd's message for the first invalid one.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        if text == "*" {
-            return Ok(Origins::Any);
-        }
-        let urls = parse_urls(text)?;
-        Ok(Origins::Only(urls.iter().map(Url::to_string).collect()))
+/// Parses a list of origins, or `*`. An origin needs no port if that is the default of its scheme.
+///
+/// # Errors
+/// Returns etcd's message for the first invalid one.
+pub fn parse_origins(text: &str) -> Result<Origins, String> {
+    if text == "*" {
+        return Ok(Origins::Any);
     }
+    let origin = |text: &str| {
+        let url = parse(text).or_else(|why| parse(&with_port(text.trim())).map_err(|_| why));
+        url.map(|url| url.to_string())
+    };
+    let origins: Result<_, String> = text.split(',').map(origin).collect();
+    origins.map(Origins::Only)
 }
 
 /// Parses a URL.

@@ -8,13 +8,15 @@ use std::collections::BTreeMap;
 use ferrite_cli::arguments::{Argument, Arguments, SHADOWED, Syntax};
 use ferrite_cli::go_text;
 use ferrite_cli::removed_flags::{Replacement, replacement};
+use ferrite_cli::secret::{self, Secret};
+use ferrite_net::web_pages::Origins;
 
 use crate::config::feature_gates::Features;
 use crate::config::file::{self, FileError};
 use crate::config::flags::{FLAGS, Flag, Kind, env_name, find};
 use crate::config::ignored_tls::{self, IgnoredSetting};
 use crate::config::successors::Successor;
-use crate::config::urls::{Origins, Url, parse_urls};
+use crate::config::urls::{Url, parse_origins, parse_urls};
 
 /// Why the arguments or variables are invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -43,7 +45,7 @@ pub enum FlagNotice {
     Loaded(String),
     /// A variable set a flag. Contains its name and value.
     Recognized(String, String),
-    /// A variable that sets no flag, with its value.
+    /// A variable that sets no flag. Its value is hidden, unless it is that of a removed flag.
     Unrecognized(String),
     /// A flag or variable that etcd has removed, and the argument that replaces it.
     Removed {
@@ -120,7 +122,10 @@ impl FlagNotice {
 /// The flags that were set, and their source.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Values {
+    /// The values without passwords and tokens.
     given: BTreeMap<&'static str, String>,
+    /// The whole values of the flags that contain a password or a token.
+    secrets: BTreeMap<&'static str, Secret>,
     /// Things that should be logged, such as unknown variables.
     pub notices: Vec<FlagNotice>,
     /// Settings that are meant for TLS, and set nothing.
@@ -204,12 +209,30 @@ impl Values {
         if !file.is_empty() {
             let mut filed = Values::from_file(&locate(file))?;
             filed.note_tls_beside_file(&values, &variables);
-            return Ok(filed);
+            return filed.with_secrets_apart();
         }
         values.read_variables(variables.clone(), &mut removed_gates)?;
         values.note_misspelled_checks(&variables);
         values.add_gates(&removed_gates);
-        Ok(values)
+        values.with_secrets_apart()
+    }
+
+    /// Moves passwords and tokens to where only [`Values::secret`] finds them. Refuses a cluster secret: as a name, a token or a
+    /// path, it would reach the data directory.
+    fn with_secrets_apart(mut self) -> Result<Self, FlagError> {
+        for (flag, value) in &mut self.given {
+            if secret::has_cluster_secret(value) {
+                return Err(FlagError::Invalid(format!(
+                    "--{flag} contains a cluster secret: put the secret into a file, and name that with --cluster-secret-file"
+                )));
+            }
+            let shown = secret::shown(flag, value).into_owned();
+            if shown != *value {
+                self.secrets
+                    .insert(*flag, std::mem::replace(value, shown).into());
+            }
+        }
+        Ok(self)
     }
 
     /// Notes the TLS flags and variables that ask for something else than the configuration file.
@@ -350,12 +373,14 @@ impl Values {
             notices.push(FlagNotice::UnknownKey {
                 file: path.to_owned(),
                 line,
-                key: unknown.key,
+                // Without a space after the colon, the value is part of the key.
+                key: unknown.key.split(':').next().unwrap_or_default().to_owned(),
                 suggestion: unknown.suggestion,
             });
         }
         Ok(Values {
             given: contents.settings.into_iter().collect(),
+            secrets: BTreeMap::new(),
             notices,
             ignored_tls,
             file: Some(path.to_owned()),
@@ -396,16 +421,16 @@ impl Values {
             check(flag, &value).map_err(|why| {
                 FlagError::Invalid(format!("invalid value {value:?} for {name}: {why}"))
             })?;
-            let shown = match flag.name.contains("password") {
-                true => "(hidden)".to_owned(),
-                false => value.clone(),
-            };
+            let shown = secret::shown(flag.name, &value).into_owned();
             self.notices.push(FlagNotice::Recognized(name, shown));
             self.given.insert(flag.name, value);
         }
         for (name, value) in variables {
             if !self.read_removed_variable(&name, &value, removed_gates) {
-                let unrecognized = format!("{name}={value}");
+                let unrecognized = match flag_of_variable(&name).and_then(|it| replacement(&it)) {
+                    Some(_) => format!("{name}={value}"),
+                    None => secret::unknown_variable(&name, &value),
+                };
                 self.notices.push(FlagNotice::Unrecognized(unrecognized));
             }
         }
@@ -444,7 +469,7 @@ impl Values {
         self.given.contains_key(name)
     }
 
-    /// Returns the value or the default. Returns an empty string for an unknown flag.
+    /// Returns the value, without secrets, or the default. Returns an empty string for an unknown flag.
     pub fn text(&self, name: &str) -> &str {
         (self.given.get(name)).map_or_else(|| self.default_of(name), String::as_str)
     }
@@ -458,6 +483,12 @@ impl Values {
             "http://localhost:2380" if has_secret => "https://localhost:2380",
             default => default,
         }
+    }
+
+    /// Returns the value of a flag that may contain a password or a token.
+    pub fn secret(&self, name: &str) -> Secret {
+        let whole = self.secrets.get(name).cloned();
+        whole.unwrap_or_else(|| self.text(name).into())
     }
 
     /// Returns the items of a list flag. An empty value that was set explicitly gives one empty item.
@@ -500,7 +531,7 @@ impl Values {
 
     /// Returns the validated origins.
     pub fn origins(&self, name: &str) -> Origins {
-        Origins::parse(self.text(name)).unwrap_or_default()
+        parse_origins(self.text(name)).unwrap_or_default()
     }
 
     /// Returns a validated list of URLs.
@@ -571,7 +602,7 @@ fn check(flag: &Flag, value: &str) -> Result<(), String> {
         Kind::Urls if value.is_empty() => Ok(()),
         Kind::Urls => parse_urls(value).map(drop),
         Kind::Uint32 => parse_uint32(value).map(drop),
-        Kind::Origins => Origins::parse(value).map(drop),
+        Kind::Origins => parse_origins(value).map(drop),
         Kind::Gates => Features::parse(value).map(drop),
         Kind::OneOf(words) if words.contains(&value) => Ok(()),
         Kind::OneOf(_) => Err("invalid value".into()),
@@ -889,7 +920,7 @@ mod tests {
         let values = parse(&[], &[("ETCD_BOGUS", "1")]).expect("valid");
         assert_eq!(
             values.notices,
-            [FlagNotice::Unrecognized("ETCD_BOGUS=1".to_owned())]
+            [FlagNotice::Unrecognized("ETCD_BOGUS=***".to_owned())]
         );
         assert_eq!(suggest_variable("ETCD_BOGUS=1"), None);
         assert_eq!(

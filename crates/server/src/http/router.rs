@@ -6,9 +6,9 @@
 use ::http::header::{HOST, ORIGIN};
 use ::http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use bytes::Bytes;
+use ferrite_net::web_pages::{self, Origins, WebPages};
 
 use crate::config::http::HttpSettings;
-use crate::config::urls::Origins;
 use crate::http::{HttpContext, debug, endpoints};
 use crate::net::connection::{CertificateName, TlsConnectInfo};
 use crate::net::listeners::Traffic;
@@ -79,6 +79,9 @@ pub async fn route<B>(context: &HttpContext, request: &Request<B>, traffic: Traf
     let Some(asked) = endpoints::percent_decode(uri.path()) else {
         return Routed::Answered(endpoints::bad_target());
     };
+    if let Some(refused) = refused_page(&context.settings.web_pages, request) {
+        return Routed::Answered(refused);
+    }
     if traffic == Traffic::Metrics {
         let response = if method == Method::OPTIONS && asked == "*" {
             endpoints::empty(StatusCode::OK)
@@ -106,7 +109,7 @@ pub async fn route<B>(context: &HttpContext, request: &Request<B>, traffic: Traf
     if let Some(refused) = refused(context, request, path) {
         return Routed::Answered(refused);
     }
-    let sharing = CorsHeaders(allowed(&context.settings.origins, request));
+    let sharing = CorsHeaders(allowed(&context.settings.web_pages.origins, request));
     let gateway = context.gateway.is_some();
     let response = if method == Method::OPTIONS {
         endpoints::empty(StatusCode::OK)
@@ -158,13 +161,24 @@ pub fn refused_host<B>(settings: &HttpSettings, request: &Request<B>) -> Option<
     Some(endpoints::misdirected(host))
 }
 
+/// Rejects a request of a web page that may not call.
+pub fn refused_page<B>(pages: &WebPages, request: &Request<B>) -> Option<Response<Bytes>> {
+    let page = pages.admit(request).err()?;
+    tracing::warn!(
+        origin = page.origin,
+        "rejected the request of a web page that --cors does not list"
+    );
+    let text = format!("{page}: --cors does not list that site\n");
+    Some(endpoints::plain_text(StatusCode::FORBIDDEN, text))
+}
+
 /// Returns the allowed origin for the response.
 fn allowed<B>(origins: &Origins, request: &Request<B>) -> Option<HeaderValue> {
     match origins {
         Origins::Any => Some(HeaderValue::from_static("*")),
-        Origins::Only(list) => {
+        Origins::Only(_) => {
             let origin = request.headers().get(ORIGIN)?;
-            let listed = origin.to_str().is_ok_and(|origin| list.contains(origin));
+            let listed = origin.to_str().is_ok_and(|origin| origins.contains(origin));
             listed.then(|| origin.clone())
         }
     }
@@ -195,14 +209,7 @@ fn clean_path(path: &str) -> Option<String> {
 
 /// Returns the host that a request names, without its port, parsed as in Go.
 fn host_of<B>(request: &Request<B>) -> &str {
-    let host = match request.uri().authority() {
-        Some(authority) => authority.as_str(),
-        None => request
-            .headers()
-            .get(HOST)
-            .and_then(|host| host.to_str().ok())
-            .unwrap_or_default(),
-    };
+    let host = web_pages::host_of(request);
     split_host(host).unwrap_or(host)
 }
 

@@ -9,7 +9,9 @@ use ferrite_cli::flags::ParsedFlags;
 use ferrite_client::flags::tls_info;
 use ferrite_client::{Client, ClientEvent, Config, Observer, describe, pb};
 use ferrite_metrics::Metrics;
+use ferrite_net::split_host_port;
 use ferrite_net::url::split_target;
+use ferrite_net::web_pages::{Origins, WebPages};
 use ferrite_proxy::cluster::Advertised;
 use ferrite_proxy::services::{Services, Settings};
 use ferrite_tls::{
@@ -26,6 +28,7 @@ use super::{StartError, bind, start_log};
 use crate::config::listeners::GrpcLimits;
 use crate::config::log::Severity;
 use crate::config::tls_rule;
+use crate::config::urls::parse_origins;
 use crate::net::client_listener::ThreadLoads;
 use crate::net::listeners::Traffic;
 use crate::process::sd_notify;
@@ -85,6 +88,7 @@ fn check(values: &ParsedFlags) -> Result<(), StartError> {
     parse("tls-max-version", &max)?;
     check_versions_and_suites(&min, &max, &values.list("listen-cipher-suites"))
         .map_err(|error| StartError::Stderr(error.to_string()))?;
+    web_pages(values)?;
     if values.uint("max-concurrent-streams") > u64::from(u32::MAX) {
         let given = values.uint("max-concurrent-streams");
         return refused(format!(
@@ -92,6 +96,20 @@ fn check(values: &ParsedFlags) -> Result<(), StartError> {
         ));
     }
     Ok(())
+}
+
+/// Returns which web pages may call the HTTP endpoints.
+fn web_pages(values: &ParsedFlags) -> Result<WebPages, StartError> {
+    let origins = match values.text("cors").as_str() {
+        "" => Origins::default(),
+        text => parse_origins(text).map_err(|why| StartError::Stderr(format!("--cors: {why}")))?,
+    };
+    let advertised = values.text("advertise-client-url");
+    let own = split_host_port(split_target(&advertised).1);
+    Ok(WebPages {
+        origins,
+        own_names: Vec::from_iter(own.map(|(host, _)| host.to_owned())),
+    })
 }
 
 async fn run(values: &ParsedFlags) -> Result<i32, StartError> {
@@ -183,6 +201,7 @@ async fn serve(
             profiles: values.bool("enable-pprof"),
             loads: loads.clone(),
         },
+        web_pages: web_pages(values)?,
         services,
         calls: grpc_limits(values),
         observers: Arc::new(Observers {

@@ -78,7 +78,10 @@ impl HttpEndpoints {
         for endpoint in from.iter().chain(before) {
             match scrape::fetch(endpoint, encrypted, self.tls.as_ref()).await {
                 Ok(page) => {
-                    let mut response = Response::new(page);
+                    let mut response = Response::new(match self.services.has_namespace() {
+                        true => without_prefixes(&page),
+                        false => page,
+                    });
                     response.headers_mut().insert(
                         header::CONTENT_TYPE,
                         HeaderValue::from_static("text/plain; version=0.0.4"),
@@ -130,6 +133,15 @@ impl HttpEndpoints {
         let watched = tokio::time::timeout(WATCH_TIMEOUT, watched(own)).await;
         watched.is_err().then(|| "WATCH TIMEOUT".to_owned())
     }
+}
+
+/// Drops the samples that name a prefix of keys, which may belong to another namespace.
+fn without_prefixes(page: &[u8]) -> Bytes {
+    let text = String::from_utf8_lossy(page);
+    let kept = text
+        .split_inclusive('\n')
+        .filter(|line| !line.contains("{prefix="));
+    kept.collect::<String>().into()
 }
 
 async fn read_error(

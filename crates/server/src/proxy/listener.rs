@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use ::http::{Request, Response};
 use bytes::Bytes;
+use ferrite_net::web_pages::WebPages;
 use ferrite_net::{Socket, http1};
 use ferrite_proxy::services::{RECEIVE_MAX, Services};
 use ferrite_tls::ServerTls;
@@ -27,6 +28,7 @@ use crate::grpc::deadline;
 use crate::grpc::protocol::{
     MethodPath, negotiate_compression, reject_non_grpc, response_content_type,
 };
+use crate::http::router::refused_page;
 use crate::net::authority_rewrite::AuthorityRewrite;
 use crate::net::client_listener::{CountGuard, HEADER_TIMEOUT, ThreadLoad};
 use crate::net::connection::{Established, Protocol, establish};
@@ -78,6 +80,7 @@ impl RuntimePool {
 pub(super) struct Server {
     pub services: Services,
     pub pages: HttpEndpoints,
+    pub web_pages: WebPages,
     pub calls: GrpcLimits,
     pub observers: Arc<Observers>,
     /// Logs every call.
@@ -173,6 +176,9 @@ async fn connection(
 
 impl Server {
     async fn page<B>(&self, request: &Request<B>, encrypted: bool) -> Response<Full<Bytes>> {
+        if let Some(refused) = refused_page(&self.web_pages, request) {
+            return refused.map(Full::new);
+        }
         let (method, path) = (request.method(), request.uri().path());
         let answer = self.pages.serve(method, path, request.headers(), encrypted);
         answer.await.map(Full::new)

@@ -115,7 +115,7 @@ impl Program {
             Ok(number) => Exit::Signal(number),
             Err(StartError::Stdout(text)) => {
                 log::flush();
-                out(text.as_bytes());
+                out(ferrite_cli::secret::hide(&text).as_bytes());
                 Exit::Code(ExitCode::FAILURE)
             }
             Err(StartError::Stderr(text)) => {

@@ -10,13 +10,13 @@ pub mod rotate;
 mod sample;
 mod terminal;
 
+use std::borrow::Cow;
 use std::fmt::Write as _;
-use std::io::Write as _;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use ferrite_cli::go_text;
+use ferrite_cli::{console, go_text, secret};
 use ferrite_os::local_offset_seconds;
 use tracing::field::{Field, Visit};
 use tracing::span;
@@ -163,11 +163,7 @@ pub fn fatal(message: &str, fields: &[(&str, &str)]) -> ! {
         flush();
     } else {
         let values: Vec<&str> = fields.iter().map(|(_, value)| *value).collect();
-        let _unwritable = writeln!(
-            ferrite_os::stdio::stderr(),
-            "{message}: {}",
-            values.join(" ")
-        );
+        console::err(&format!("{message}: {}", values.join(" ")));
     }
     std::process::exit(1)
 }
@@ -222,6 +218,11 @@ impl Logger {
         location: &SourceLocation<'_>,
         mut fields: Fields,
     ) {
+        for text in [&mut fields.message, &mut fields.rest] {
+            if let Cow::Owned(hidden) = secret::hide(text) {
+                *text = hidden;
+            }
+        }
         let now = SystemTime::now();
         let caller = caller(location.file, location.line);
         let trace = (severity >= Severity::Error && self.sampler.is_some()).then(|| {

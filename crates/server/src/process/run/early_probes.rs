@@ -178,10 +178,14 @@ impl Address {
         };
         let checks_host = self.traffic != Traffic::Metrics && connection.tls_info.is_none();
         let service = service_fn(move |request: Request<Incoming>| {
-            let refused =
-                checks_host.then(|| router::refused_host(&self.probes.settings, &request));
-            let mut response = refused
-                .flatten()
+            let settings = &self.probes.settings;
+            let refused_host = || {
+                checks_host
+                    .then(|| router::refused_host(settings, &request))
+                    .flatten()
+            };
+            let mut response = router::refused_page(&settings.web_pages, &request)
+                .or_else(refused_host)
                 .unwrap_or_else(|| self.probes.respond(&request, self.traffic));
             let close = HeaderValue::from_static("close");
             response.headers_mut().insert(header::CONNECTION, close);

@@ -160,7 +160,8 @@ async fn json_responses_match_etcds() {
     let _turn = beside_others().await;
     let mut transcripts = Vec::new();
     for kind in kinds() {
-        let cluster = one(kind, &[]).await;
+        // That is etcd's default.
+        let cluster = one(kind, &["--cors=*"]).await;
         let endpoint = cluster.member(0).endpoint();
         transcripts.push(steps::taken(endpoint).await);
     }

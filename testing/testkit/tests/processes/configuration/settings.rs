@@ -247,7 +247,7 @@ fn environment_variables_are_logged_and_must_not_conflict_with_flags() {
     assert_eq!(code, Some(1));
     for line in [
         r#""msg":"recognized and used environment variable","variable-name":"ETCD_NAME","variable-value":"a""#,
-        r#""msg":"unrecognized environment variable","environment-variable":"ETCD_BOGUS=1""#,
+        r#""msg":"unrecognized environment variable","environment-variable":"ETCD_BOGUS=***""#,
         r#""msg":"cannot set special environment variable","key":"ETCD_VERSION","value":"v3""#,
     ] {
         assert!(text.contains(line), "{line}: {text}");

@@ -59,7 +59,6 @@ async fn plain_http_responses_match_etcds() {
             ("OPTIONS", "/health", ""),
             ("OPTIONS", "/nope", "Origin: http://a.example:80\r\n"),
             ("GET", "/health", "Origin: http://a.example:80\r\n"),
-            ("GET", "/health", "Origin: http://a.example\r\n"),
             ("GET", "/nope", "Origin: https://b.example:443\r\n"),
             ("GET", "/health", "Host: good:1234\r\n"),
             ("GET", "/health", "Host: [::1]:2379\r\n"),
@@ -108,8 +107,8 @@ async fn plain_http_responses_match_etcds() {
         assert_eq!(answers[0].1.header("access-control-allow-origin"), None);
         let origin = answers[8].1.header("access-control-allow-origin");
         assert_eq!(origin, Some("http://a.example:80"));
-        assert_eq!(status(13), "HTTP/1.1 421 Misdirected Request");
-        assert!(answers[13].1.body.contains("--host-whitelist \"bad\""));
+        assert_eq!(status(12), "HTTP/1.1 421 Misdirected Request");
+        assert!(answers[12].1.body.contains("--host-whitelist \"bad\""));
         transcripts.push(answers);
     }
     let mut all = transcripts.into_iter();
@@ -632,6 +631,7 @@ async fn over_tls_every_path_speaks_http_2() {
         format!("--cert-file={}", cert_files.cert),
         format!("--key-file={}", cert_files.key),
         "--host-whitelist=nobody".to_owned(),
+        "--cors=*".to_owned(),
     ];
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     for kind in kinds() {

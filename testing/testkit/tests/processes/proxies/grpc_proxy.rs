@@ -430,7 +430,13 @@ async fn compared(cluster: ServerKind, arguments: &[&str]) {
     let [etcd, ferrite] = &said[..] else {
         panic!("two conversations");
     };
+    let has_namespace = arguments.iter().any(|it| it.starts_with("--namespace"));
     for (etcd, ferrite) in etcd.iter().zip(ferrite) {
+        // etcd's proxy lets the clients of a namespace change roles.
+        if has_namespace && etcd.starts_with("role") {
+            assert!(ferrite.contains("beyond the --namespace"), "{ferrite}");
+            continue;
+        }
         assert_eq!(ferrite, etcd, "before {cluster:?} with {arguments:?}");
     }
     assert_eq!(ferrite.len(), etcd.len());

@@ -4,3 +4,4 @@ mod faults;
 pub mod gateway;
 pub mod grpc_proxy;
 mod leasing;
+mod namespaces;

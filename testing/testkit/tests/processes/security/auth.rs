@@ -22,7 +22,7 @@ pub(crate) const CHEAP: &str = "--bcrypt-cost=4";
 /// A client of one member that sends this token.
 pub(crate) fn with_token(cluster: &Cluster, member: usize, token: &str) -> Client {
     let mut config = Config::new([cluster.member(member).endpoint()]);
-    config.token = Some(token.to_owned());
+    config.token = Some(token.into());
     config.call_timeout = Some(Duration::from_secs(20));
     Client::new(config).expect("a loopback endpoint and a token")
 }
