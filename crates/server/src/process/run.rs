@@ -79,9 +79,6 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
     tokio::spawn(allocator::purge_regularly());
     // Bind addresses first: if one is in use, nothing on disk has changed.
     let ports = bind_ports(config, &subjects)?;
-    if let Some(secret) = &config.tls.peer.secret {
-        tokio::spawn(super::secret_file::follow(secret.file.clone()));
-    }
     let shares = descriptor_budget()?;
     let connection_limit = ConnectionLimit::new(shares.clients);
     subjects.set_connection_limit(&connection_limit);
@@ -267,6 +264,9 @@ fn bind_ports(config: &Config, subjects: &SignalTargets) -> Result<Ports, RunErr
         if let Some(tls) = &port.security.tls {
             subjects.add_certificates(tls);
         }
+    }
+    if let Some(secret) = &config.tls.peer.secret {
+        tokio::spawn(super::secret_file::follow(secret.file.clone()));
     }
     // Clients and members do not verify self-signed certificates.
     let advertised = |flag: &str, info: &TlsInfo| match info.self_signed {
