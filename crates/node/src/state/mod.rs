@@ -6,6 +6,7 @@ pub mod free_space;
 pub mod ids;
 pub mod leader_check;
 pub mod leases;
+pub mod membership_observer;
 pub mod publisher;
 pub mod repair;
 pub(crate) mod revocations;

@@ -23,9 +23,9 @@ use crate::stage::apply::{ApplyStage, Effects, Input as ApplyInput};
 use crate::stage::compaction;
 use crate::stage::log::Input as LogInput;
 use crate::stage::raft::Input;
-use crate::state::ReadWaiter;
 use crate::state::ids::hex;
 use crate::state::leases::LeaseChange;
+use crate::state::{ReadWaiter, membership_observer};
 
 /// Sets the metric of the cluster version.
 pub(crate) fn set_version_metric(metrics: &Metrics, cluster: &Cluster) {
@@ -192,6 +192,14 @@ impl ApplyThread {
         }
         for change in &effects.membership {
             self.follow_membership(change);
+        }
+        // Raft is told of a refused change too, under the ID 0.
+        let indexes = effects.raft.iter().filter_map(|input| match input {
+            Input::ConfChange(index, it) if it.node_id != MemberId::NONE => Some(*index),
+            _ => None,
+        });
+        for (change, index) in effects.membership.iter().zip(indexes) {
+            membership_observer::tell(index, change);
         }
         if let (true, Some(cluster)) = (effects.replace_peers, &cluster) {
             replace_peers(&self.transport, cluster);

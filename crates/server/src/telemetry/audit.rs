@@ -1,6 +1,7 @@
 //! The audit log: a JSON line for each change, login and refusal. `docs/run/audit-log.md` describes the lines.
 //!
-//! The member that receives a request logs it. Lines pass through a queue of the ordinary log's kind, so that a slow
+//! The member that receives a request logs it. Each member logs the changes of the membership that it applies, so that none is
+//! missed, whichever member or port it has come from. Lines pass through a queue of the ordinary log's kind, so that a slow
 //! output delays no request.
 
 mod entry;
@@ -10,8 +11,11 @@ use std::time::SystemTime;
 
 use ferrite_auth::Error as AuthError;
 use ferrite_cli::key_text::json_string;
+use ferrite_membership::Change;
 use ferrite_metrics::grpc::code_name;
+use ferrite_node::state::membership_observer;
 use ferrite_node::{Error, Node};
+use ferrite_proto::LogIndex;
 use tonic::{Code, Status};
 
 use super::load::ClientName;
@@ -46,6 +50,7 @@ pub fn start(values: &Values) -> Result<(), String> {
     let queue = queue.map_err(|error| format!("--audit-log: {error}"))?;
     AUDIT_QUEUE.get_or_init(|| Arc::clone(&queue));
     LOG.get_or_init(|| AuditLog { config, queue });
+    membership_observer::set(write_membership_change);
     Ok(())
 }
 
@@ -69,6 +74,26 @@ fn write_expiry(lease: i64, keys: Vec<Box<[u8]>>, revision: Result<i64, &Error>)
     if let Some(log) = log() {
         log.write(None, "LeaseExpire", entry, unknown.as_ref().err());
     }
+}
+
+fn write_membership_change(index: LogIndex, change: &Change) {
+    let Some(log) = log() else { return };
+    let (method, id) = match change {
+        Change::Added(member) => ("MemberAdded", member.id),
+        Change::Updated(member) => ("MemberUpdated", member.id),
+        Change::Promoted(id) => ("MemberPromoted", *id),
+        Change::Removed(id) => ("MemberRemoved", *id),
+    };
+    let mut entry = Entry::default();
+    entry.id("member", id.0);
+    if let Change::Added(member) | Change::Updated(member) = change {
+        entry.text("peerURLs", &member.peer_urls.join(","));
+    }
+    if let Change::Added(member) = change {
+        entry.literal("isLearner", member.is_learner);
+    }
+    entry.literal("index", index.0);
+    log.write(None, method, entry, None);
 }
 
 fn line(members: &str) -> Line {

@@ -30,7 +30,7 @@ async fn start(more: &[&str]) -> (TempDir, PathBuf, Cluster) {
     (dir, path, cluster.start().await)
 }
 
-/// Waits for a line with this text. Returns the lines without their times and addresses.
+/// Waits for a line with this text. Returns the lines without their times and addresses, and without that of the bootstrap.
 async fn lines_until(path: &Path, last: &str) -> Vec<Value> {
     let text = eventually(last, WAIT_TIMEOUT, async || {
         let text = std::fs::read_to_string(path).ok()?;
@@ -49,7 +49,9 @@ async fn lines_until(path: &Path, last: &str) -> Vec<Value> {
         );
         Value::Object(line)
     };
-    text.await.lines().map(parse).collect()
+    let mut lines = Vec::from_iter(text.await.lines().map(parse));
+    lines.retain(|line| line["method"] != "MemberAdded");
+    lines
 }
 
 fn put_of(key: &'static [u8], lease: i64) -> pb::PutRequest {
