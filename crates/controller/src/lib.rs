@@ -53,6 +53,8 @@ pub enum Step {
     Leave(MemberId),
     /// `member admit` for this name or ID.
     Admit(String),
+    /// `member admit` for the peer URL that the chart gives this pod.
+    AdmitPod(usize),
     /// `move-leader` at this pod, to the member with this ID.
     MoveLeader(usize, MemberId),
 }

@@ -2,6 +2,7 @@
 
 use ferrite_lifecycle::answer::{Answer, Running};
 use ferrite_lifecycle::join::departure::needed_admission;
+use ferrite_lifecycle::join::permission::lacks_admission;
 
 use crate::{Decision, Facts, Record, Step};
 
@@ -75,10 +76,15 @@ fn admit_missing(facts: &Facts, view: &Running, decision: &mut Decision) {
         .pods
         .range(..facts.replicas)
         .filter(|(_, it)| !it.is_terminating);
-    let requests = staying.filter_map(|(_, it)| it.answer.as_ref().and_then(Answer::request));
-    decision.steps.extend(
-        requests
-            .filter_map(|it| needed_admission(&view.cluster, &joiner.orders, it))
-            .map(Step::Admit),
-    );
+    for (at, pod) in staying {
+        let Some(request) = pod.answer.as_ref().and_then(Answer::request) else {
+            continue;
+        };
+        let (cluster, orders) = (&view.cluster, &joiner.orders);
+        let former = needed_admission(cluster, orders, request);
+        decision.steps.extend(former.map(Step::Admit));
+        if joiner.requires_admission && lacks_admission(cluster, orders, request) {
+            decision.steps.push(Step::AdmitPod(*at));
+        }
+    }
 }

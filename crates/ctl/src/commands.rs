@@ -757,12 +757,15 @@ static MEMBER: &[Command<Run>] = &[
     command(
         "admit",
         run!(orders::admit),
-        "Lets a member that has left or was removed join again",
+        "Lets a newcomer join, or a member that has left or was removed",
     )
-    .usage("<memberName or ID>")
+    .usage("<memberName, ID or peer URLs>")
     .extension()
-    .long_help("The member needs --join. If the cluster is full, it waits as a spare. The default time limit is 20s.")
-    .examples(&[("A member that has left", "etcdctl member admit etcd-04")]),
+    .long_help("The member needs --join. With authentication and without peer certificates, a newcomer waits\nuntil its peer URLs are admitted. If the cluster is full, it waits as a spare. The default\ntime limit is 20s.")
+    .examples(&[
+        ("A newcomer", "etcdctl member admit http://10.0.0.4:2380"),
+        ("A member that has left", "etcdctl member admit etcd-04"),
+    ]),
 ];
 
 static CERT: &[Command<Run>] = &[command("issue", run!(secret::issue), "Writes a certificate, its key and the CAs into a directory")

@@ -78,6 +78,8 @@ pub fn write_recovered(
         orders: old.orders.after_recovery(old_cluster_id),
         ..Record::default()
     };
-    (record.orders.recoveries).extend(old.promised.map(|it| it.id));
+    if let Some(recovery) = &old.promised {
+        record.orders.note_recovery(recovery);
+    }
     record_file::write(disk, &new_member_dir.join(ORDERS_FILE), &record, false)
 }

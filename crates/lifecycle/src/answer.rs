@@ -118,6 +118,9 @@ pub struct Joiner {
     pub orders: Orders,
     /// The digest of its `--initial-cluster-token`, if that is set.
     pub token: Option<u64>,
+    /// It runs with authentication and without peer certificates. As a leader, it lets a newcomer wait for `member admit`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub requires_admission: bool,
     /// A number that differs at each start of the process.
     pub run: u64,
     /// What it states for a recovery, once it has read its data directory.
@@ -172,6 +175,9 @@ pub struct Request {
     /// It runs as a witness.
     #[serde(default, rename = "isWitness")]
     pub is_witness: bool,
+    /// The [proof](crate::join::permission) of its token. It is sent to the leader, and is no part of a statement.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proof: Option<u64>,
 }
 
 /// The statement of a member that runs.

@@ -7,7 +7,7 @@ use ferrite_proto::MemberId;
 use crate::history::has_published;
 
 /// The default of `--initial-cluster-token`.
-const DEFAULT_TOKEN: &str = "etcd-cluster";
+pub(crate) const DEFAULT_TOKEN: &str = "etcd-cluster";
 
 /// The flags that describe a member and its cluster.
 #[derive(Debug, Clone)]
@@ -87,10 +87,14 @@ pub fn urls_digest(urls: &[String]) -> u64 {
     member_id(&urls, "address", None).0 | 1
 }
 
+/// The digest of a token, or that of the default if the flags name none.
+pub(crate) fn or_default_token(digest: Option<u64>) -> Option<u64> {
+    digest.or(token_digest(DEFAULT_TOKEN, true))
+}
+
 /// Whether two digests stand for the same token, or both for none.
 pub(crate) fn is_same_token(one: Option<u64>, other: Option<u64>) -> bool {
-    let unset = token_digest(DEFAULT_TOKEN, true);
-    one.or(unset) == other.or(unset)
+    or_default_token(one) == or_default_token(other)
 }
 
 /// Why an empty data directory must not take an ID.

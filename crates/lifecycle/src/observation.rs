@@ -37,6 +37,8 @@ pub struct Observation {
     pub links: BTreeMap<MemberId, Link>,
     /// The `CORRUPT` alarm is raised.
     pub is_corrupt: bool,
+    /// Authentication is enabled. A witness does not know that.
+    pub has_authentication: bool,
     /// The bytes of a database that it has received so far.
     pub received: u64,
 }

@@ -104,6 +104,8 @@ pub struct JoinConfig {
     pub auto_init: bool,
     /// Replace the own ID if its log is lost. Only `--auto-rejoin=false` turns this off.
     pub replaces_lost_id: bool,
+    /// Each peer listener requires a certificate.
+    pub has_peer_certificates: bool,
 }
 
 impl JoinConfig {

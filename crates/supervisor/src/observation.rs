@@ -48,6 +48,7 @@ pub fn observe(node: &Node) -> Observation {
         matched: status.matched(),
         links: others.chain([(node.member_id(), Link::Stable)]).collect(),
         is_corrupt: !published.alarms(AlarmType::Corrupt).is_empty(),
+        has_authentication: node.auth().enabled(),
         received: node.metrics().transfer_received.get().unsigned_abs(),
     }
 }

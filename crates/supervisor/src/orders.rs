@@ -7,6 +7,7 @@ use ferrite_lifecycle::join::departure::{self, Refusal};
 use ferrite_lifecycle::orders::{Done, Order, Orders, SIZES};
 use ferrite_lifecycle::rejoin::Step;
 use ferrite_node::{Config, Node};
+use ferrite_peer::PeerUrl;
 use ferrite_proto::MemberId;
 use futures_util::future::join_all;
 use http::{Method, StatusCode};
@@ -79,6 +80,16 @@ pub async fn give(supervisor: &Supervisor, node: &Node, order: Order) -> Result<
         )));
     }
     node.linearizable().await.map_err(unavailable)?;
+    if let Order::Admit(text) = &order
+        && text.contains(":/")
+    {
+        let member_id = admit_urls(supervisor, node, text).await?;
+        return Ok(Done {
+            member_id,
+            voters: node.published().cluster().voters().count(),
+            size: supervisor.view().size,
+        });
+    }
     let (cluster, index) = (node.published().cluster(), node.applied_index());
     let mut ids = match &order {
         Order::Resize(_) => Vec::new(),
@@ -115,6 +126,38 @@ pub async fn give(supervisor: &Supervisor, node: &Node, order: Order) -> Result<
             .count(),
         size: supervisor.view().size,
     })
+}
+
+/// Admits the process at these comma-separated peer URLs. Returns the ID of the member that runs there already, or 0.
+async fn admit_urls(
+    supervisor: &Supervisor,
+    node: &Node,
+    text: &str,
+) -> Result<MemberId, OrderError> {
+    let urls = Vec::from_iter(text.split(',').map(|url| url.trim_end_matches('/')));
+    if let Some(url) = urls.iter().find(|url| PeerUrl::parse(url).is_err()) {
+        return Err(refused(format!(
+            "{url:?} is no peer URL, such as http://10.0.0.4:2380"
+        )));
+    }
+    let seen = observe(node);
+    let holder_of = |url: &str| {
+        let mut members = seen.cluster.members.values();
+        let holder = members.find(|it| it.peer_urls.iter().any(|its| its == url));
+        holder.map_or(MemberId::NONE, |it| it.id)
+    };
+    let holders = Vec::from_iter(urls.iter().map(|url| holder_of(url)));
+    // A repeated order must not admit the next owner of the address.
+    if holders.iter().all(|id| seen.links.contains_key(id)) {
+        return Ok(holders.first().copied().unwrap_or(MemberId::NONE));
+    }
+    let admit = |orders: &mut Orders| {
+        for (url, holder) in urls.iter().zip(holders) {
+            orders.admit_url(url, holder, seen.applied.1);
+        }
+    };
+    spread(supervisor, node, admit).await?;
+    Ok(MemberId::NONE)
 }
 
 /// Executes an order whose sender has confirmed it.

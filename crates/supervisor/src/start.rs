@@ -554,6 +554,9 @@ impl Start<'_> {
         cluster_id: ClusterId,
         request: &Request,
     ) -> Result<Attempt, StartError> {
+        let request = &self
+            .supervisor
+            .read(|it| it.with_proof(request, cluster_id));
         let mut reasons = Vec::new();
         for url in urls {
             match self.members.request_id(url, cluster_id, request) {

@@ -12,6 +12,7 @@ use ferrite_lifecycle::command::{Command, Reply};
 use ferrite_lifecycle::flags::{Flags, token_digest};
 use ferrite_lifecycle::gate::Gate;
 use ferrite_lifecycle::history::History;
+use ferrite_lifecycle::join::permission::Token;
 use ferrite_lifecycle::machine::{Call, InitRefusal, JoinSettings, Machine, Settings, View};
 use ferrite_lifecycle::observation::Observation;
 use ferrite_lifecycle::record::Record;
@@ -74,6 +75,7 @@ impl Supervisor {
             is_witness: config.is_witness,
             election_timeout: config.election_timeout(),
             token: token_digest(&config.initial_cluster_token, config.new_cluster),
+            secret_token: Token::new(&config.initial_cluster_token),
             run: random,
             listed_urls: flags.map(|it| it.other_urls()).unwrap_or_default(),
             join: config.join.as_ref().map(|it| JoinSettings {
@@ -81,6 +83,7 @@ impl Supervisor {
                 size: it.size,
                 max_learners: config.max_learners,
                 replaces_lost_id: it.replaces_lost_id,
+                has_peer_certificates: it.has_peer_certificates,
             }),
         };
         Supervisor(Arc::new(Inner {

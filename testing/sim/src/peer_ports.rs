@@ -146,6 +146,7 @@ impl Network for PeerPorts<'_> {
             stored: seen.stored,
             log_end: (seen.last_term, seen.last_index),
             received: 0,
+            has_authentication: applier.auth().view().enabled(),
             matched: (running.stages.raft.core().progress())
                 .map(|(id, it)| (id, it.matched))
                 .collect(),

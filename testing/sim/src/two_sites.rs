@@ -564,6 +564,7 @@ impl Sites {
             links: BTreeMap::from([(record.id, Link::Recent)]),
             is_corrupt: false,
             received: 0,
+            has_authentication: false,
         })
     }
 

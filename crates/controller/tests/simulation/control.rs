@@ -208,6 +208,8 @@ impl World {
             Step::Leave(id) => self.leave(id),
             Step::Resize(size) => self.order(|it| it.orders.resize(size, it.log_end)),
             Step::Admit(id) => self.order(|it| it.left.retain(|it| format!("{it:x}") != id)),
+            Step::AdmitPod(at) => self
+                .order(|it| (it.orders).admit_url(&peer_urls(at)[0], MemberId::NONE, it.log_end)),
             Step::MoveLeader(_, id) => self
                 .order(|it| it.last_leader = *it.voters.iter().find(|it| *it.1 == id).unwrap().0),
         }

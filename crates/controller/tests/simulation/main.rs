@@ -8,6 +8,7 @@
 mod control;
 mod events;
 mod members;
+mod newcomers;
 mod templates;
 mod world;
 

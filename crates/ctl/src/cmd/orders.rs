@@ -24,7 +24,7 @@ pub enum Order {
     Resize(u32),
     /// Removes a member, if the others are a healthy quorum.
     Leave(String),
-    /// Lets a member come back.
+    /// Lets a member come back, or lets the process at a peer URL enter.
     Admit(String),
 }
 
@@ -73,6 +73,9 @@ pub async fn admit(call: &Invocation) -> Result<(), Failure> {
 fn member(words: &Words, command: &str) -> Result<String, Failure> {
     match words {
         [word] if !word.is_empty() => Ok(text(word)),
+        _ if command == "admit" => Err(Failure::args(
+            "member admit needs the name, the ID or the peer URL of one member",
+        )),
         _ => Err(Failure::args(format!(
             "member {command} needs the name or the ID of one member"
         ))),
@@ -105,6 +108,9 @@ async fn run(call: &Invocation, order: Order) -> Result<(), Failure> {
     console::line(&match &order {
         Order::Resize(size) => format!("Cluster {cluster} resized to {size}"),
         Order::Leave(member) => format!("Member {member} has left cluster {cluster}"),
+        Order::Admit(urls) if done.member_id == 0 => {
+            format!("The process at {urls} may join cluster {cluster}")
+        }
         Order::Admit(member) => format!("Member {member} may join cluster {cluster} again"),
     });
     for remark in remarks(&order, done.voters, done.size) {

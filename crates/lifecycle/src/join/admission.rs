@@ -8,8 +8,9 @@ use ferrite_proto::MemberId;
 
 use super::departure::{displace, needed_admission};
 use super::health::Health;
+use super::permission::lacks_admission;
 use crate::answer::{Answer, Joiner, Request};
-use crate::flags::is_other_token;
+use crate::flags::is_same_token;
 use crate::history::has_published;
 use crate::orders::Orders;
 use crate::rejoin::{self, Change, Facts, Step, learner, remove_learner};
@@ -49,8 +50,23 @@ pub enum Refusal {
     #[error("this member needs {0}={1}, as the cluster has it")]
     Flag(&'static str, usize),
     /// The newcomer is meant for another cluster.
-    #[error("the voters have another --initial-cluster-token than this member")]
+    #[error("the leader has another --initial-cluster-token than this member")]
     OtherToken,
+    /// The request has no proof of the token.
+    #[error(
+        "this member has not proved the cluster's --initial-cluster-token; give it that token, and the version of the leader"
+    )]
+    NoProof,
+    /// The leader cannot check the token of the cluster.
+    #[error(
+        "the voter at {0} has an --initial-cluster-token, and the leader has none; give all members the same token"
+    )]
+    LeaderLacksToken(String),
+    /// Nothing shows that the process at these URLs may read what users and roles protect.
+    #[error(
+        "the cluster has authentication and no peer certificates, so this member enters after etcdctl member admit {0}"
+    )]
+    NotAdmitted(String),
     /// A member that keeps failing must not keep a sound one out.
     #[error("this member was removed for its absence, so the member {0:?} enters first")]
     Queued(String),
@@ -210,23 +226,26 @@ impl Admission<'_> {
         {
             return Err(rejoin::Refusal::Unconfirmed.into());
         }
-        if let Some(member) = needed_admission(cluster, &self.orders(), request) {
+        let orders = self.orders();
+        if let Some(member) = needed_admission(cluster, &orders, request) {
             return Err(Refusal::Left(member));
+        }
+        if self.own.requires_admission && lacks_admission(cluster, &orders, request) {
+            return Err(Refusal::NotAdmitted(urls.join(",")));
         }
         for stated in urls
             .iter()
             .filter_map(|url| facts.answers.get(url)?.joiner())
         {
-            let tokens = cluster
-                .voters()
-                .filter_map(|it| facts.statement_of(it.id)?.voter_token());
-            if is_other_token(stated.token, tokens.chain(self.own.token)) {
+            // A request that is only stated has no proof, and must not count as a third machine for another cluster's token.
+            if !is_same_token(self.own.token, None) && !is_same_token(self.own.token, stated.token)
+            {
                 return Err(Refusal::OtherToken);
             }
             if stated.max_learners < self.own.max_learners {
                 return Err(Refusal::Flag("--max-learners", self.own.max_learners));
             }
-            if stated.size < self.size() && self.orders().size.is_none() {
+            if stated.size < self.size() && orders.size.is_none() {
                 return Err(Refusal::Flag("--cluster-size", self.size()));
             }
         }

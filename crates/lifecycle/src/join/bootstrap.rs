@@ -11,7 +11,7 @@ use ferrite_membership::{ClusterId, Member, member_id};
 
 use super::search::joiners;
 use crate::answer::{Answer, Answers, Joiner, Plan};
-use crate::flags::is_other_token;
+use crate::flags::is_same_token;
 use crate::reason::Reason;
 use crate::succession::same_urls;
 
@@ -73,7 +73,7 @@ fn propose(own: &Joiner, order: Option<u64>, answers: &Answers) -> Step {
         if other.size != own.size {
             return Step::Wait(Reason::OtherSize(url.clone(), other.size, own.size));
         }
-        if is_other_token(own.token, other.token) {
+        if !is_same_token(own.token, other.token) {
             return Step::Wait(Reason::OtherToken(url.clone()));
         }
         if let Some(plan) = &other.plan {

@@ -40,10 +40,11 @@ pub fn needed_admission(cluster: &Cluster, orders: &Orders, request: &Request) -
         return Some(name.clone());
     }
     let was_displaced = || {
+        // A successor that has left shows a rejoin too.
         let records = cluster
             .successors
             .iter()
-            .filter(|(_, it)| it.id != MemberId::NONE || !it.is_started());
+            .filter(|(id, it)| **id != former || it.id != MemberId::NONE || !it.is_started());
         records
             .chain(&cluster.members)
             .any(|(id, _)| are_related(*id, former))
@@ -57,7 +58,7 @@ pub fn needed_admission(cluster: &Cluster, orders: &Orders, request: &Request) -
 pub enum Refusal {
     /// The operator has mistyped.
     #[error(
-        "the cluster knows no member with the name or the ID {0:?}. A spare is no member; to retire it, stop it"
+        "the cluster knows no member with the name or the ID {0:?}. A spare is no member; to retire it, stop it. A newcomer is admitted by its peer URL"
     )]
     Unknown(String),
     /// The name does not tell the members apart.

@@ -10,12 +10,14 @@
 //!    No timer matters for that ([`health`]).
 //! 4. **Without a quorum at the listed addresses, an operator makes a new cluster** ([`recovery`]). So a drill has another cluster ID.
 //!    A member that has missed the recovery stays out of the old cluster once it sees the new one ([`replacement`]).
+//! 5. **A stranger gets no ID** ([`permission`]). The leader checks the token, and an operator's order where users protect the data.
 
 pub mod admission;
 pub mod bootstrap;
 pub mod departure;
 pub mod health;
 pub mod newcomer;
+pub mod permission;
 pub mod place;
 pub mod recovery;
 pub mod replacement;

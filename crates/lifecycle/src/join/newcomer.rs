@@ -1,12 +1,16 @@
 //! What a member with `--join` and without a usable log decides when it cannot bootstrap.
 
+use ferrite_membership::Cluster;
 use ferrite_proto::MemberId;
 
-use super::admission::newcomer;
+use super::admission::{Refusal, newcomer};
+use super::departure::needed_admission;
 use super::replacement::{recovered_at, rivals};
-use crate::answer::{Answer, Answers, Running, running_at};
-use crate::flags::{Flags, is_other_token};
+use crate::answer::{Answer, Answers, Request, Running, running_at};
+use crate::flags::{Flags, is_other_token, or_default_token};
+use crate::orders::Orders;
 use crate::start::{self, Directory, Obstacle, Step};
+use crate::succession::returning_voter;
 
 /// Drops the answers of the clusters whose voters all have another token.
 pub(crate) fn with_token(token: Option<u64>, all: &Answers) -> Answers {
@@ -20,12 +24,12 @@ pub(crate) fn with_token(token: Option<u64>, all: &Answers) -> Answers {
     answers
 }
 
-/// The same for a newcomer.
+/// The same for a newcomer. Without a token, it enters only a cluster that has none.
 ///
 /// # Errors
 /// All clusters in reach have another token.
 pub(crate) fn select(token: Option<u64>, all: &Answers) -> Result<Answers, Obstacle> {
-    let answers = with_token(token, all);
+    let answers = with_token(or_default_token(token), all);
     let dropped = all.keys().find(|url| !answers.contains_key(*url));
     match dropped.filter(|_| answers.values().all(|it| it.running().is_none())) {
         Some(url) => Err(Obstacle::OtherToken(url.clone())),
@@ -83,9 +87,31 @@ pub fn decide(flags: &Flags, directory: Directory, all: &Answers, were_rivals: b
                 request,
             }
         }
+        Ok(Step::Join(cluster, own)) => match bar(&flags.name, &cluster, own.member_id, &answers) {
+            Some(obstacle) => Step::Wait(obstacle),
+            None => Step::Join(cluster, own),
+        },
         Err(Obstacle::NoProgram) if is_open => Step::Wait(Obstacle::NoQuorum),
         other => other.unwrap_or_else(Step::Wait),
     }
+}
+
+/// Keeps a member that has left from an unused ID, which the leader has given to an earlier process at its address.
+fn bar(name: &str, cluster: &Cluster, id: MemberId, answers: &Answers) -> Option<Obstacle> {
+    let mut given = newcomer(cluster)
+        .into_iter()
+        .chain(returning_voter(cluster));
+    given.find(|it| it.id == id)?;
+    let mut orders = Orders::default();
+    for joiner in answers.values().filter_map(Answer::joiner) {
+        orders.merge(&joiner.orders);
+    }
+    let request = Request {
+        name: name.to_owned(),
+        ..Request::default()
+    };
+    let member = needed_admission(cluster, &orders, &request)?;
+    Some(Obstacle::Left(Refusal::Left(member).to_string()))
 }
 
 /// Restricts a step of [`decide`] for `--auto-rejoin=false`: only an operator gives up an ID whose log is lost.

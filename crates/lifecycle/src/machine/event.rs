@@ -6,6 +6,7 @@ use ferrite_proto::{LogIndex, Term};
 
 use crate::answer::{Answers, Request};
 use crate::join::admission::Refusal;
+use crate::join::permission::Token;
 use crate::join::search::{Found, Search};
 use crate::record::Record;
 use crate::rejoin::Step;
@@ -24,6 +25,8 @@ pub struct Settings {
     pub election_timeout: Duration,
     /// See [`token_digest`](crate::flags::token_digest).
     pub token: Option<u64>,
+    /// The token itself, which this process never states.
+    pub secret_token: Option<Token>,
     /// A random number.
     pub run: u64,
     /// The peer URLs of the other members in `--initial-cluster`.
@@ -43,6 +46,8 @@ pub struct JoinSettings {
     pub max_learners: usize,
     /// Only `--auto-rejoin=false` turns this off.
     pub replaces_lost_id: bool,
+    /// Each peer listener requires a certificate.
+    pub has_peer_certificates: bool,
 }
 
 impl Settings {
@@ -68,6 +73,8 @@ pub enum Call<'a> {
 #[derive(Debug, Clone)]
 pub struct Task {
     pub(super) work: Work,
+    /// The proof of the token that has come with the request.
+    pub(super) proof: Option<u64>,
     /// A member is current if it has the log up to this index.
     pub goal: LogIndex,
 }

@@ -66,6 +66,7 @@ impl Machine {
         }
         if self.joins() {
             self.record.owner = Some(seen.identity);
+            (self.record.orders).note_voters(&seen.cluster, seen.applied.1);
             self.record.is_restored &= seen.settled_leader().is_none();
             if let Some(urls) = self.listed_urls(seen) {
                 self.record.standing.addresses = vec![urls.clone()];
@@ -157,6 +158,7 @@ impl Machine {
     fn task(&self, work: Work) -> Task {
         Task {
             work,
+            proof: None,
             goal: self.run.goal,
         }
     }
@@ -292,6 +294,7 @@ impl Machine {
         let missing = Vec::from_iter(self.run.roll.missing().map(|urls| urls.join(",")));
         let wait = match care {
             Care::First => None,
+            Care::Late if self.run.roll.is_between_passes() => None,
             Care::Late if missing.is_empty() => Some(Reason::Unvouched("the other voters".into())),
             Care::Late => Some(Reason::Unvouched(missing.join(", "))),
             // A leader reaches it within a heartbeat.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ferrite_membership::Cluster;
+use ferrite_membership::{Cluster, ClusterId};
 use ferrite_proto::LogIndex;
 
 use super::state::{Machine, Phase};
@@ -194,6 +194,15 @@ impl Machine {
     pub fn requesting(&mut self, request: Option<Request>) {
         if let Some(statement) = &mut self.start.statement {
             statement.request = request;
+        }
+    }
+
+    /// Returns a request as the member sends it to this cluster: with the proof of its token.
+    pub fn with_proof(&self, request: &Request, cluster_id: ClusterId) -> Request {
+        let token = self.settings.secret_token.as_ref();
+        Request {
+            proof: token.map(|it| it.proof(cluster_id, &request.peer_urls)),
+            ..request.clone()
         }
     }
 

@@ -283,14 +283,25 @@ impl Machine {
                 Phase::Running => self.stored.orders.clone(),
             },
             token: settings.token,
+            requires_admission: false,
             run: settings.run,
             holding: None,
         }))
     }
 
+    /// The same for a running member.
+    pub(super) fn running_joiner(&self, seen: &Observation) -> Option<Box<Joiner>> {
+        let (mut joiner, join) = (
+            self.joiner(Some(seen.identity))?,
+            self.settings.join.as_ref()?,
+        );
+        joiner.requires_admission = seen.has_authentication && !join.has_peer_certificates;
+        Some(joiner)
+    }
+
     /// What a running member says about itself.
     pub fn statement(&self, seen: &Observation) -> Running {
-        let mut joiner = self.joiner(Some(seen.identity));
+        let mut joiner = self.running_joiner(seen);
         if let Some(joiner) = &mut joiner {
             let log = Log::new(seen.log_end, &seen.cluster, &seen.cluster);
             joiner.holding = Some(self.holding(seen.identity, log));

@@ -9,7 +9,7 @@ use super::event::{Action, Failure, Outsider, Task, Work};
 use super::state::Machine;
 use crate::answer::{Answer, Answers, Request, running_at};
 use crate::join::admission::{Admission, Refusal, newcomer, next_newcomer_id};
-use crate::join::departure;
+use crate::join::{departure, permission};
 use crate::observation::Observation;
 use crate::reason::Reason;
 use crate::rejoin::{self, Change, Step};
@@ -83,7 +83,7 @@ impl Machine {
         decide: impl FnOnce(&Admission<'_>) -> T,
     ) -> T {
         let (own, health) = (
-            &self.joiner(Some(seen.identity)).unwrap_or_default(),
+            &self.running_joiner(seen).unwrap_or_default(),
             &self.run.health,
         );
         seen.with_applied_facts(answers, goal, |facts| {
@@ -91,7 +91,8 @@ impl Machine {
         })
     }
 
-    pub(super) fn requested(&self, seen: &Observation, request: Request) -> Vec<Action> {
+    pub(super) fn requested(&self, seen: &Observation, mut request: Request) -> Vec<Action> {
+        let proof = request.proof.take();
         let (mut actions, work) = match request.joins && self.joins() {
             // Under writes, no follower has applied what was committed just now.
             true => (vec![Action::Pause], Work::Admit(request)),
@@ -100,6 +101,7 @@ impl Machine {
         actions.extend(self.begin(
             Task {
                 work,
+                proof,
                 goal: seen.committed,
             },
             seen,
@@ -112,7 +114,12 @@ impl Machine {
         let other_leader = seen.settled_leader().filter(|_| !seen.leads());
         let urls = match &task.work {
             Work::Rejoin(request) => {
-                rejoin::urls_to_ask(&seen.cluster, other_leader, request.as_ref())
+                let mut urls = rejoin::urls_to_ask(&seen.cluster, other_leader, request.as_ref());
+                // The other voters may state a token.
+                if request.is_some() && self.joins() && self.settings.secret_token.is_none() {
+                    urls.extend(Machine::connected_urls(seen));
+                }
+                urls
             }
             Work::Admit(request) => {
                 let its = request.peer_urls.iter().take(OUTSIDERS_MAX).cloned();
@@ -129,6 +136,19 @@ impl Machine {
         }
     }
 
+    /// A member with `--join` checks the token of each request, also of one that claims static flags.
+    fn check_token(&self, task: &Task, seen: &Observation, all: &Answers) -> Result<(), Refusal> {
+        match &task.work {
+            Work::Rejoin(Some(request)) | Work::Admit(request) if self.joins() => {
+                seen.with_facts(&of_own_history(seen, all), task.goal, |facts| {
+                    let own = self.settings.secret_token.as_ref();
+                    permission::check_token(facts, own, &request.peer_urls, task.proof)
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn decide(
         &mut self,
         task: Task,
@@ -136,6 +156,14 @@ impl Machine {
         all: &Answers,
         now: Duration,
     ) -> Vec<Action> {
+        if let Err(refusal) = self.check_token(&task, seen, all) {
+            // Only the flags of the leader count.
+            let refusal = match seen.leads() {
+                true => refusal,
+                false => rejoin::Refusal::NotLeader.into(),
+            };
+            return self.end(&task, seen, Some(Failure::Refused(refusal)));
+        }
         let step = match &task.work {
             _ if self.settings.is_witness => Ok(Step::Done),
             Work::Rejoin(request) => seen.with_facts(all, task.goal, |facts| match request {

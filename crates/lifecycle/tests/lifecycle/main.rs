@@ -3,6 +3,7 @@
 mod comparison;
 mod founder;
 mod history;
+mod permission;
 mod place;
 mod processes;
 mod recovery;

@@ -78,6 +78,7 @@ pub fn run(machine: &mut Machine, place: &Place, is_founder: bool, record: Recor
         links: BTreeMap::new(),
         is_corrupt: false,
         received: 0,
+        has_authentication: false,
     }
 }
 

@@ -97,14 +97,11 @@ pub(super) fn read(
     if seeds.is_empty() {
         return Err(NO_ADDRESS.into());
     }
-    let checks_callers = tls.client_cert_auth || !tls.trusted_ca_file.is_empty();
-    if !checks_callers
-        || !values
-            .urls("listen-peer-urls")
-            .iter()
-            .all(Url::is_encrypted)
-    {
-        warnings.push("--join without peer certificates: any process that reaches the peer port can join, and read all data. Use https peer URLs with --peer-client-cert-auth and --peer-trusted-ca-file".into());
+    // One plain URL lets any caller in.
+    let has_peer_certificates = tls.asks_for_certificates()
+        && (values.urls("listen-peer-urls").iter()).all(Url::is_encrypted);
+    if !has_peer_certificates {
+        warnings.push("--join without peer certificates: a process that reaches the peer port can pose as a member, and read all data. Use https peer URLs with --cluster-secret-file".into());
     }
     let auto_init = values.bool("auto-init");
     if auto_init {
@@ -115,6 +112,7 @@ pub(super) fn read(
         size,
         auto_init,
         replaces_lost_id: values.bool("auto-rejoin") || !values.is_set("auto-rejoin"),
+        has_peer_certificates,
     }))
 }
 

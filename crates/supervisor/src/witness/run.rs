@@ -210,6 +210,7 @@ impl WitnessNode {
                 .map(|id| (id, Link::Recent))
                 .collect(),
             is_corrupt: false,
+            has_authentication: false,
             received: 0,
         }
     }

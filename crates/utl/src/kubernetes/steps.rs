@@ -11,7 +11,7 @@ use super::api::{PODS, STATEFUL_SETS, items};
 use super::error::{ChartError, Result};
 use super::leave;
 use super::observe::{Objects, REVISION_LABEL};
-use super::release::{CLIENT_PORT, Release, address, owner_references};
+use super::release::{CLIENT_PORT, PEER_PORT, Release, address, owner_references};
 
 /// A step in words.
 pub fn describe(release: &Release, step: &Step) -> String {
@@ -23,6 +23,7 @@ pub fn describe(release: &Release, step: &Step) -> String {
         Step::Resize(voters) => format!("setting the size to {voters}"),
         Step::Leave(id) => format!("removing the member {id:x}"),
         Step::Admit(member) => format!("admitting {member}"),
+        Step::AdmitPod(at) => format!("admitting {}", release.pod(*at)),
         Step::MoveLeader(_, id) => {
             format!("moving the leadership to {id:x}, which is in the preferred zone")
         }
@@ -83,16 +84,8 @@ pub async fn execute(release: &Release, objects: &Objects, step: &Step) -> Resul
                 .await?,
         ),
         Step::Leave(id) => leave::remove(&release.client().await?, id.0).await?,
-        Step::Admit(member) => drop(
-            release
-                .client()
-                .await?
-                .lifecycle()
-                .admit(AdmitRequest {
-                    member: member.clone(),
-                })
-                .await?,
-        ),
+        Step::Admit(member) => admit(release, member.clone()).await?,
+        Step::AdmitPod(at) => admit(release, release.url(*at, PEER_PORT)).await?,
         Step::MoveLeader(at, id) => {
             let leader = release.client().await?.at(&release.url(*at, CLIENT_PORT))?;
             leader
@@ -101,6 +94,12 @@ pub async fn execute(release: &Release, objects: &Objects, step: &Step) -> Resul
                 .await?;
         }
     }
+    Ok(())
+}
+
+async fn admit(release: &Release, member: String) -> Result<()> {
+    let mut service = release.client().await?.lifecycle();
+    service.admit(AdmitRequest { member }).await?;
     Ok(())
 }
 

@@ -44,6 +44,7 @@ impl Site {
                 size: self.founders,
                 auto_init: false,
                 replaces_lost_id: true,
+                has_peer_certificates: false,
             });
         }
         self.init()?;

@@ -12,9 +12,10 @@ use ferrite_lifecycle::answer::{
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::flags::Flags;
 use ferrite_lifecycle::history::{History, has_published};
-use ferrite_lifecycle::join::admission::Admission;
+use ferrite_lifecycle::join::admission::{Admission, Refusal};
 use ferrite_lifecycle::join::health::Health;
 use ferrite_lifecycle::join::{departure, newcomer};
+use ferrite_lifecycle::orders::Orders;
 use ferrite_lifecycle::rejoin::{self, Change, Facts, Link};
 use ferrite_lifecycle::start::{Directory, Step};
 use ferrite_lifecycle::succession::returning_voter;
@@ -36,6 +37,8 @@ struct Machine {
     is_behind: bool,
     /// The ID under which it has left, until it is admitted.
     left_as: Option<MemberId>,
+    /// An operator has admitted its address, and it has not voted or moved since.
+    is_admitted: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -56,11 +59,45 @@ fn identity((cluster_id, member_id): (ClusterId, MemberId)) -> Identity {
 fn with(state: &State, at: usize, change: impl FnOnce(&mut Machine)) -> State {
     let mut next = state.clone();
     change(&mut next.machines[at]);
+    next.machines[at].is_admitted &= next.machines[at].address == state.machines[at].address;
     next
+}
+
+/// Whether a membership has an entry for the address and the name of a machine.
+fn lists(cluster: &Cluster, at: usize, machine: Machine) -> bool {
+    let mut entries = cluster.members.values().chain(cluster.successors.values());
+    entries.any(|it| {
+        it.peer_urls == urls(machine.address) && (it.name.is_empty() || it.name == format!("m{at}"))
+    })
+}
+
+fn admit_addresses(orders: &mut Orders, state: &State) {
+    for machine in state.machines.iter().filter(|it| it.is_admitted) {
+        orders.admit_url(&urls(machine.address)[0], MemberId::NONE, LogIndex::ZERO);
+    }
+}
+
+/// Follows a change with the admissions: only an admitted machine gets an entry, and an admission ends with the promotion.
+fn follow_admissions(before: &Cluster, after: &Cluster, next: &mut State) -> Result<(), String> {
+    for (at, machine) in next.machines.iter_mut().enumerate() {
+        let enters = lists(after, at, *machine) && !lists(before, at, *machine);
+        require(
+            !enters || machine.is_admitted || machine.is_down,
+            at,
+            "enters without an order",
+        )?;
+        let is_promoted = |it: &Member| before.learners().any(|learner| learner.id == it.id);
+        let mut voters = after.voters();
+        machine.is_admitted &=
+            !voters.any(|it| it.peer_urls == urls(machine.address) && is_promoted(it));
+    }
+    Ok(())
 }
 
 pub struct Admissions {
     logs: Logs,
+    /// The cluster has authentication and no peer certificates. The operator admits each address that a refusal names.
+    requires_admission: bool,
 }
 
 impl Admissions {
@@ -78,6 +115,15 @@ impl Admissions {
                 &Cluster::from_members(ClusterId(1), (0..voters).map(member)),
                 &Cluster::from_members(ClusterId(2), [member(0)]),
             ),
+            requires_admission: false,
+        }
+    }
+
+    /// The same with authentication.
+    pub fn with_authentication(voters: usize) -> Admissions {
+        Admissions {
+            requires_admission: true,
+            ..Admissions::new(voters)
         }
     }
 
@@ -117,6 +163,8 @@ impl Admissions {
             own.orders.admitted = left.map(|(id, _)| *id).collect();
             own.orders.recovered_from = (1..cluster.id.0).map(ClusterId).collect();
             own.orders.resize(state.size, LogIndex::ZERO);
+            own.requires_admission = self.requires_admission;
+            admit_addresses(&mut own.orders, state);
         }
         own
     }
@@ -252,6 +300,17 @@ impl Admissions {
         Ok(requests)
     }
 
+    /// Gives the order that a refusal names.
+    fn admit(&self, state: &State, url: &str, out: &mut Successors<State>) -> Result<(), String> {
+        let at = (state.machines.iter()).position(|it| urls(it.address) == [url]);
+        let at = at.ok_or("a refusal names the address of no machine")?;
+        let is_listed = lists(&self.logs[state.log].cluster, at, state.machines[at]);
+        require(!is_listed, at, "needs an order at its listed address")?;
+        let next = with(state, at, |it| it.is_admitted = true);
+        out.automatic.push(((at, "has its address admitted"), next));
+        Ok(())
+    }
+
     /// The changes that a leader may decide on, each with the machine that an operator has told to leave.
     fn changes(
         &self,
@@ -292,7 +351,11 @@ impl Admissions {
         let mut later = Health::default();
         // A learner whose machine is about to join is not absent for long.
         let is_awaited = |it: &Member| {
-            !has_published(it) && matches!(answers.get(&it.peer_urls[0]), Some(Answer::Starting(_)))
+            let has_left =
+                |its: &Machine| urls(its.address) == it.peer_urls && its.left_as.is_some();
+            !has_published(it)
+                && matches!(answers.get(&it.peer_urls[0]), Some(Answer::Starting(_)))
+                && !state.machines.iter().any(has_left)
         };
         later.dead = cluster
             .members
@@ -304,7 +367,13 @@ impl Admissions {
         for health in &[Health::default(), later] {
             let admission = Admission { facts, own, health };
             steps.push(admission.advance().ok());
-            steps.extend(requests.iter().map(|it| admission.answer_request(it).ok()));
+            for request in &requests {
+                let step = admission.answer_request(request);
+                if let Err(Refusal::NotAdmitted(url)) = &step {
+                    self.admit(state, url, out)?;
+                }
+                steps.push(step.ok());
+            }
         }
         let mut changes = Vec::new();
         for step in steps {
@@ -401,7 +470,7 @@ impl System for Admissions {
             } else if !member.is_learner {
                 for (change, leaver) in self.changes(state, (at, member.id), &mut out)? {
                     let (name, id) = (crate::logs::name_of(&change), change.encode().node_id);
-                    let next = State {
+                    let mut next = State {
                         log: self.logs.append(state.log, &Entry::Change(change))?,
                         ..state.clone()
                     };
@@ -411,6 +480,11 @@ impl System for Admissions {
                         "changes the membership for ever",
                     )?;
                     self.check(state, &next, at, leaver.is_some())?;
+                    if self.requires_admission {
+                        let [before, after] =
+                            [state.log, next.log].map(|it| &self.logs[it].cluster);
+                        follow_admissions(before, after, &mut next)?;
+                    }
                     match leaver {
                         Some(at) => out
                             .faults

@@ -123,6 +123,15 @@ fn members_join_leave_and_replace_others_without_harm() {
     }
 }
 
+#[test]
+fn with_authentication_only_admitted_addresses_enter_and_the_cluster_heals() {
+    holds_for(
+        "joins with authentication",
+        Admissions::with_authentication(3),
+        faults().saturating_sub(2).max(1),
+    );
+}
+
 fn founders_hold(scenario: founders::Scenario, faults: usize) {
     holds_for(&format!("{scenario:?}"), Founders::new(scenario), faults);
 }
@@ -282,6 +291,9 @@ fn the_checker_finds_each_injected_bug() {
     finds("replace-before-catch-up", || Admissions::new(3));
     finds("leave-without-quorum", || Admissions::new(3));
     finds("leaver-returns", || Admissions::new(3));
+    finds("stranger-is-admitted", || {
+        Admissions::with_authentication(3)
+    });
     finds("witness-acknowledges-at-once", || TwoMachines {
         has_gate: false,
     });

@@ -82,6 +82,7 @@ pub fn observation(place: &Place) -> Observation {
         stored: LogIndex::MAX,
         is_corrupt: false,
         received: 0,
+        has_authentication: false,
     }
 }
 
