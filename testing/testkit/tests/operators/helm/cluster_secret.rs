@@ -49,13 +49,18 @@ fn the_secret_is_created_once_and_serves_users_backups_and_a_restore() {
         "etcdutl backup verify /var/lib/etcd-backup",
     );
     refusal(
-        namespace.helm("upgrade etcd CHART --reuse-values --set=tls.existingSecret=own"),
+        namespace.helm(
+            "upgrade etcd CHART --reuse-values --set=tls.existingSecret=own,auth.enabled=false",
+        ),
         "cannot switch between",
     );
 
     // The job does not replace a secret that was deleted under a cluster.
     success(namespace.kubectl("delete secret etcd-cluster-secret"));
-    namespace.set("jobs.podLabels.run=again");
+    success(
+        namespace
+            .helm("upgrade etcd CHART --reuse-values --set=jobs.podLabels.run=again --no-hooks"),
+    );
     retry(|| namespace.kubectl("logs --selector=app=etcd-secret,run=again | grep 'is missing'"));
     refusal(
         namespace.kubectl("get secret etcd-cluster-secret"),
