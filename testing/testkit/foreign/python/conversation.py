@@ -1,7 +1,7 @@
 """The messages between a script and the test that starts it.
 
 The test passes the areas to exercise as arguments, the members' endpoints in ENDPOINTS, and a directory
-for files in SCRATCH. The script prints these lines:
+for files in SCRATCH. With TLS, CERTIFICATES is a directory of `etcdctl cert issue`. The script prints these lines:
 
 - `ok <area>` after each area;
 - `do kill` to have the leader killed, and `do restart` to have the killed member started again. The test
@@ -27,6 +27,12 @@ def endpoints():
     urls = os.environ["ENDPOINTS"].split(",")
     parts = [url.split("//", 1)[1].rsplit(":", 1) for url in urls]
     return [(host, int(port)) for host, port in parts]
+
+
+def certificates():
+    """The files in CERTIFICATES, by the names of the arguments of `etcd3` and `etcd3gw`."""
+    files = {"ca_cert": "ca.crt", "cert_cert": "tls.crt", "cert_key": "tls.key"}
+    return {name: os.path.join(os.environ["CERTIFICATES"], file) for name, file in files.items()}
 
 
 def say(line):

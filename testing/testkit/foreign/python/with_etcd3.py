@@ -8,7 +8,7 @@ import etcd3
 import grpc
 from etcd3 import etcdrpc, exceptions
 
-from conversation import AREAS, PATIENCE, Deadline, ask, endpoints, expect, say, snapshot_file
+from conversation import AREAS, PATIENCE, Deadline, ask, certificates, endpoints, expect, say, snapshot_file
 
 
 def connect(index=0, **options):
@@ -337,6 +337,13 @@ def auth():
     admin.UserDelete(etcdrpc.AuthUserDeleteRequest(name="ann"))
     admin.UserDelete(etcdrpc.AuthUserDeleteRequest(name="root"))
     admin.RoleDelete(etcdrpc.AuthRoleDeleteRequest(role="root"))
+
+
+def issued_user():
+    """The certificate names a user who may write only the keys that begin with `issued_user`."""
+    client = connect(**certificates())
+    client.put("issued_user", "v")
+    refused(lambda: client.put("elsewhere", "v"), grpc.StatusCode.PERMISSION_DENIED)
 
 
 def refused(call, code):

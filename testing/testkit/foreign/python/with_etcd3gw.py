@@ -1,16 +1,18 @@
 """Exercises the client library `etcd3gw`, which uses the JSON gateway, against a cluster; see conversation.py."""
 
+import http.client
+import ssl
 import time
 
 import etcd3gw
 from etcd3gw.exceptions import Etcd3Exception, WatchTimedOut
 
-from conversation import AREAS, PATIENCE, Deadline, endpoints, expect, say
+from conversation import AREAS, PATIENCE, Deadline, certificates, endpoints, expect, say
 
 
-def connect(index=0):
+def connect(index=0, **options):
     host, port = endpoints()[index]
-    return etcd3gw.client(host=host, port=port, timeout=PATIENCE)
+    return etcd3gw.client(host=host, port=port, timeout=PATIENCE, **options)
 
 
 def refused(call, text):
@@ -140,6 +142,29 @@ def auth():
     expect(client.get("auth/a"), [b"1"])
     ask("disable")
     expect(connect().get("auth/a"), [b"1"])
+
+
+def issued_user():
+    """The certificate names no user, so the client logs in with a password."""
+    client = connect(protocol="https", api_path="/v3/", **certificates())
+    # Otherwise REQUESTS_CA_BUNDLE would replace the CA.
+    client.session.trust_env = False
+    refused(lambda: client.put("issued_user", "v"), "etcdserver: user name is empty")
+    login = client.post(client.get_url("/auth/authenticate"), json={"name": "app", "password": "secret"})
+    client.session.headers["Authorization"] = login["token"]
+    client.put("issued_user", "v")
+    refused(lambda: client.put("elsewhere", "v"), "etcdserver: permission denied")
+
+
+def strict_context():
+    """The default context of `ssl` refuses certificates that depart from RFC 5280."""
+    files = certificates()
+    context = ssl.create_default_context(cafile=files["ca_cert"])
+    assert ssl.VERIFY_X509_STRICT in context.verify_flags
+    context.load_cert_chain(files["cert_cert"], files["cert_key"])
+    connection = http.client.HTTPSConnection(*endpoints()[0], context=context, timeout=PATIENCE)
+    connection.request("GET", "/version")
+    expect(connection.getresponse().status, 200)
 
 
 for area in AREAS:

@@ -2,6 +2,7 @@
 //! what passes with etcd must pass with Ferrite. The scripts are in `foreign`, beside the tests.
 //! `foreign/python/conversation.py` describes the messages between a test and its script.
 
+mod cluster_secret;
 mod examples;
 mod kubernetes;
 mod kubernetes_objects;

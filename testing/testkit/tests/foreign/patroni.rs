@@ -7,12 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{
-    CertParams, Cluster, Outcome, Pki, Ports, Process, ServerKind, WAIT_TIMEOUT, launch, run,
-    run_ferrite,
-};
+use ferrite_testkit::{Cluster, Outcome, Ports, Process, ServerKind, WAIT_TIMEOUT, launch, run};
 use tempfile::TempDir;
 use xtask::needs::{SYSTEM_PYTHON, postgresql_dir};
+
+use crate::cluster_secret::{etcdctl, succeeds};
 
 /// The index of the witness. The sites 0 and 1 have a member and a database each.
 const WITNESS: usize = 2;
@@ -123,7 +122,7 @@ impl Sites {
     /// Starts all sites. Site 0 has the primary.
     async fn start() -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let cluster = start_ferrite(dir.path()).await;
+        let cluster = start_ferrite().await;
         // The build directory may be closed to other users.
         let (patroni, copy) = (super::client("patroni"), dir.path().join("python"));
         let copied = Command::new("cp").arg("-a").args([patroni, copy]).status();
@@ -137,15 +136,15 @@ impl Sites {
             acknowledged: RefCell::default(),
             dir,
         };
-        let root = [
-            "user add root --no-password",
-            "role add root",
-            "user grant-role root root",
-            "auth enable",
-        ];
-        for line in root.into_iter().chain(block("sh").lines()) {
-            let outcome = sites.etcdctl(line.trim_start_matches("etcdctl "));
-            assert_eq!(outcome.code(), Some(0), "{line}: {}", outcome.text());
+        let files = sites.dir.path().join("patroni");
+        let issue = format!("cert issue --dir={}", files.display());
+        let commands = block("sh").replace("cert issue", &issue);
+        let root = ["user add root --no-password", "auth enable"];
+        for line in root.into_iter().chain(commands.lines()) {
+            succeeds(&sites.etcdctl(line.trim_start_matches("etcdctl ")));
+        }
+        for name in ["", "ca.crt", "tls.crt", "tls.key"] {
+            chown(files.join(name), Some(NOBODY), None).expect("an issued file");
         }
         let primary = &sites.databases[0];
         primary.start();
@@ -158,15 +157,7 @@ impl Sites {
     }
 
     fn etcdctl(&self, words: &str) -> Outcome {
-        let dir = self.dir.path().display();
-        let mut arguments = vec![
-            format!("--endpoints={}", self.cluster.endpoints().join(",")),
-            format!("--cacert={dir}/ca.pem"),
-            format!("--cert={dir}/root.crt"),
-            format!("--key={dir}/root.key"),
-        ];
-        arguments.extend(words.split(' ').map(str::to_owned));
-        run_ferrite("etcdctl", &arguments)
+        etcdctl(&self.cluster, self.cluster.secret_file(), words)
     }
 
     fn start_standby(&self, site: usize) {
@@ -239,12 +230,8 @@ impl Sites {
     }
 }
 
-/// Starts the members and the witness, and writes all certificates into `dir`.
-async fn start_ferrite(dir: &Path) -> Cluster {
-    let pki = Pki::new(dir, "ca");
-    let server = pki.issue("server", &CertParams::hosts(&["127.0.0.1"]).named("member"));
-    let root = pki.issue("root", &CertParams::common_name("root"));
-    let _ = pki.issue("gateway", &CertParams::hosts(&["127.0.0.1"]));
+/// Starts the members and the witness.
+async fn start_ferrite() -> Cluster {
     let mut builder = Cluster::builder()
         .kinds(&[
             ServerKind::Ferrite,
@@ -252,13 +239,7 @@ async fn start_ferrite(dir: &Path) -> Cluster {
             ServerKind::Witness,
         ])
         .sync_time(Duration::ZERO)
-        .encrypted_clients(pki.client(Some(&root)))
-        .extra_args(&[
-            &format!("--cert-file={}", server.cert),
-            &format!("--key-file={}", server.key),
-            &format!("--trusted-ca-file={}", pki.ca()),
-            "--client-cert-auth",
-        ]);
+        .cluster_secret();
     // With a short retention, compactions happen during the faults.
     for line in block("ini").replace("=1h", "=10s").lines() {
         let (name, value) = line.split_once('=').expect("a variable");
@@ -290,8 +271,7 @@ impl Database {
             ("10.0.0.1:8008", &format!("127.0.0.1:{}", ports.take())),
             ("10.0.0.1:5432", &format!("127.0.0.1:{port}")),
             ("10.0.0.0/24", "127.0.0.1/32"),
-            ("ca.crt", "ca.pem"),
-            ("/etc/patroni", &parent.to_string_lossy()),
+            ("/etc/patroni", &parent.join("patroni").to_string_lossy()),
             ("/usr/lib/postgresql/15/bin", &programs.to_string_lossy()),
             ("/var/lib/postgresql", &dir.to_string_lossy()),
             ("/var/run/postgresql", &dir.to_string_lossy()),

@@ -231,3 +231,14 @@ func namelessCertificate(ctx context.Context, s *suite) (err error) {
 	}
 	return nil
 }
+
+// issuedUser needs the certificate of a user who may write only the keys that begin with the scenario's name.
+func issuedUser(ctx context.Context, s *suite) error {
+	if _, err := s.client.Put(ctx, "issued_user", "v"); err != nil {
+		return err
+	}
+	if _, err := s.client.Put(ctx, "elsewhere", "v"); !errors.Is(err, rpctypes.ErrPermissionDenied) {
+		return fmt.Errorf("a put without permission returns %v", err)
+	}
+	return nil
+}

@@ -72,6 +72,7 @@ func scenarios() []scenario {
 		{"path_without_slash", place{memberOnly: true, plainOnly: true}, pathWithoutSlash},
 		{"nameless_certificate", place{memberOnly: true, namelessOnly: true}, namelessCertificate},
 		{"rolling_restart", place{namedOnly: true}, rollingRestart},
+		{"issued_user", place{namedOnly: true}, issuedUser},
 	}
 }
 

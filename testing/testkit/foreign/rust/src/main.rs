@@ -6,11 +6,11 @@ use std::io::{BufRead, Write};
 use std::time::{Duration, Instant};
 
 use etcd_client::{
-    AlarmAction, AlarmType, Client, CompactionOptions, Compare, CompareOp, ConnectOptions,
-    DeleteOptions, Error, EventType, GetOptions, LeaseGrantOptions, LeaseTimeToLiveOptions,
-    LockOptions, MemberAddOptions, Permission, PermissionType, ProclaimOptions, PutOptions,
-    ResignOptions, RoleRevokePermissionOptions, SortOrder, SortTarget, Txn, TxnOp, WatchOptions,
-    WatchResponse, WatchStream,
+    AlarmAction, AlarmType, Certificate, Client, CompactionOptions, Compare, CompareOp,
+    ConnectOptions, DeleteOptions, Error, EventType, GetOptions, Identity, LeaseGrantOptions,
+    LeaseTimeToLiveOptions, LockOptions, MemberAddOptions, Permission, PermissionType,
+    ProclaimOptions, PutOptions, ResignOptions, RoleRevokePermissionOptions, SortOrder, SortTarget,
+    TlsOptions, Txn, TxnOp, WatchOptions, WatchResponse, WatchStream,
 };
 
 /// The limit for every wait; generous, for a busy machine.
@@ -798,6 +798,24 @@ async fn with_auth(plain: &mut Client, root: &mut Client) -> Result<()> {
     Ok(())
 }
 
+/// Logs in with the files in `CERTIFICATES`, as a user who may write only the keys that begin with `issued_user`.
+async fn issued_user() -> Result<()> {
+    let dir = std::env::var("CERTIFICATES")?;
+    let read = |name| std::fs::read(format!("{dir}/{name}"));
+    let tls = TlsOptions::new()
+        .ca_certificate(Certificate::from_pem(read("ca.crt")?))
+        .identity(Identity::from_pem(read("tls.crt")?, read("tls.key")?));
+    let options = ConnectOptions::new().with_tls(tls);
+    let mut client = Client::connect(endpoints(), Some(options)).await?;
+    client.put("issued_user", "v", None).await?;
+    refused(
+        client.put("elsewhere", "v", None).await,
+        "PermissionDenied",
+        "etcdserver: permission denied",
+    );
+    Ok(())
+}
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     for area in std::env::args().skip(1) {
@@ -814,6 +832,7 @@ async fn main() -> Result<()> {
             "failover" => failover().await,
             "members" => members().await,
             "auth" => auth().await,
+            "issued_user" => issued_user().await,
             _ => Err(format!("no such area: {area}").into()),
         };
         done.map_err(|error| format!("{area}: {error}"))?;

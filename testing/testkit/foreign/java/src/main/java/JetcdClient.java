@@ -64,6 +64,9 @@ public final class JetcdClient {
     scenarios.put("elections", JetcdClient::elections);
     scenarios.put("large_values_at_once", JetcdClient::largeValuesAtOnce);
     scenarios.put("watch_from_the_past", JetcdClient::watchFromThePast);
+    if ("issued_user".equals(flags.get("-only"))) {
+      scenarios = Map.of("issued_user", JetcdClient::issuedUser);
+    }
 
     boolean passed = true;
     ExecutorService executor = Executors.newCachedThreadPool();
@@ -107,6 +110,14 @@ public final class JetcdClient {
       builder.sslContext(ssl.build());
     }
     return builder.build();
+  }
+
+  /** Needs the certificate of a user who may write only the keys that begin with "issued_user". */
+  private static void issuedUser(Client client) throws Exception {
+    KV kv = client.getKVClient();
+    await(kv.put(bytes("issued_user"), bytes("v")));
+    String answer = await(kv.put(bytes("elsewhere"), bytes("v")).handle((_, error) -> "" + error));
+    check(answer.contains("permission denied"), "a put without permission returns " + answer);
   }
 
   private static void values(Client client) throws Exception {
