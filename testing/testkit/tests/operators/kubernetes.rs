@@ -345,6 +345,19 @@ pub fn wait(what: &str, mut there: impl FnMut() -> bool) {
     }
 }
 
+/// Three ports that are free at the address of each pod.
+fn ports_of_all_pods(held: &mut Ports) -> [u16; 3] {
+    [(); 3].map(|()| {
+        let mut free = || {
+            let port = held.take();
+            let everywhere = (1..3).all(|pod| TcpListener::bind((host(pod), port)).is_ok());
+            everywhere.then_some(port)
+        };
+        let port = std::iter::from_fn(|| Some(free())).flatten().next();
+        port.expect("a free port")
+    })
+}
+
 /// Runs the commands of the example's stateful set and calls its probes.
 fn makes_a_cluster(name: &str, scheme: &str) {
     let dir = tempfile::tempdir().expect("a folder");
@@ -357,15 +370,7 @@ fn makes_a_cluster(name: &str, scheme: &str) {
     let made = run(&ferrite_program("etcdctl"), &["cluster", "secret"], LIMIT);
     std::fs::write(&secret, made.stdout).expect("a file");
     let mut held = Ports::default();
-    let ports = [(); 3].map(|()| {
-        let mut free = || {
-            let port = held.take();
-            let everywhere = (1..3).all(|pod| TcpListener::bind((host(pod), port)).is_ok());
-            everywhere.then_some(port)
-        };
-        let port = std::iter::from_fn(|| Some(free())).flatten().next();
-        port.expect("a free port")
-    });
+    let ports = ports_of_all_pods(&mut held);
     let all = read(name);
     let container =
         &object(&all, "StatefulSet", "etcd")["spec"]["template"]["spec"]["containers"][0];
