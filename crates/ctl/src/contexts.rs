@@ -16,8 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::console;
 use crate::exit::{self, Failure};
-use crate::flags::GLOBAL;
-use crate::session::unquoted;
+use crate::flags::{self, GLOBAL};
 
 /// The flag that selects a context.
 const FLAG: &str = "context";
@@ -221,8 +220,8 @@ fn stays_within(command: &ParsedFlags, context: &ParsedFlags) -> bool {
         || context.bool("insecure-skip-tls-verify")
         || !context.bool("insecure-transport");
     let endpoints = |values: &ParsedFlags| {
-        let texts = values.list("endpoints");
-        Vec::from_iter(texts.iter().map(|text| Endpoint::parse(&unquoted(text))))
+        let texts = flags::endpoints(values);
+        Vec::from_iter(texts.iter().map(|text| Endpoint::parse(text)))
     };
     let known = endpoints(context);
     let is_known = |it: &Endpoint| known.iter().any(|known| it.is_covered_by(known, has_tls));

@@ -1,7 +1,8 @@
 //! The flags that are also read outside the command line: from variables, contexts or standard input.
 
 use ferrite_cli::flags::Kind::{Bool, Duration, Int, Text};
-use ferrite_cli::flags::{Flag, flag, switch, text};
+use ferrite_cli::flags::{Flag, ParsedFlags, flag, switch, text};
+use ferrite_cli::secret;
 use ferrite_client::flags::{CACERT, CERT, ENDPOINTS, INSECURE, KEY, SECRET, USER};
 
 /// The flags of every command.
@@ -80,6 +81,14 @@ pub static GLOBAL: [Flag; 23] = [
     text("discovery-srv", "domain whose SRV records name the members").short('d'),
     text("discovery-srv-name", "service name to put into that query"),
 ];
+
+/// Returns `--endpoints` without surrounding white space and quotes. Files with environment variables often contain quotes, which
+/// not every program removes. Commands print their endpoints, so the password of a URL, which no client uses, is hidden.
+pub fn endpoints(values: &ParsedFlags) -> Vec<String> {
+    let quotes = |c: char| c.is_whitespace() || matches!(c, '"' | '\'');
+    let cleaned = |text: &String| secret::hide(text.trim_matches(quotes)).into_owned();
+    values.list("endpoints").iter().map(cleaned).collect()
+}
 
 /// The flags of `watch`, on the command line and in a line of its interactive mode.
 pub static WATCH: [Flag; 5] = [

@@ -13,7 +13,7 @@ use tokio::sync::OnceCell;
 use crate::console::{self, ClientLog};
 use crate::exit::{self, Failure};
 use crate::output::{OutputFormat, Printer};
-use crate::{contexts, env, prompt};
+use crate::{contexts, env, flags, prompt};
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_cli::go_text;
 
@@ -44,11 +44,7 @@ impl Session {
         if values.bool("debug") {
             show_settings(&values);
         }
-        let endpoints = values
-            .list("endpoints")
-            .iter()
-            .map(|e| unquoted(e))
-            .collect();
+        let endpoints = flags::endpoints(&values);
         let log = ClientLog::new(values.bool("debug"));
         let mut base = Config::new(Vec::<String>::new());
         base.tls = tls(&values, GRPC)?;
@@ -216,13 +212,6 @@ impl Session {
     }
 }
 
-/// Returns an endpoint without surrounding white space and quotes. Files with environment variables often contain
-/// quotes, which not every program removes. Commands print their endpoints, so the password of a URL, which no client uses, is hidden.
-pub fn unquoted(endpoint: &str) -> String {
-    let quotes = |c: char| c.is_whitespace() || matches!(c, '"' | '\'');
-    secret::hide(endpoint.trim_matches(quotes)).into_owned()
-}
-
 /// Looks up the members in DNS if `--discovery-srv` is set.
 async fn discover(values: &ParsedFlags) -> Result<Vec<String>, Failure> {
     let domain = values.text("discovery-srv");
@@ -309,7 +298,7 @@ fn encryption(
 
 /// Prints every global flag as its environment variable, for `--debug`.
 fn show_settings(values: &ParsedFlags) {
-    let mut flags: Vec<_> = crate::flags::GLOBAL.iter().collect();
+    let mut flags: Vec<_> = flags::GLOBAL.iter().collect();
     flags.sort_by_key(|f| f.name);
     for flag in flags {
         if let Some(value) = values.get(flag.name) {

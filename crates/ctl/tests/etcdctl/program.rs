@@ -384,7 +384,7 @@ fn shells_complete_commands_and_flags() {
     assert_eq!(complete(&format), "json\n");
     assert_eq!(
         complete(&["etcdctl", "endpoint", "status", "--clu"]),
-        "--cluster\n"
+        "--cluster --cluster-secret-file\n"
     );
     assert_eq!(
         complete(&["etcdctl", "get", "--print"]),
