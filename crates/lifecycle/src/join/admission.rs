@@ -8,7 +8,7 @@ use ferrite_proto::MemberId;
 
 use super::departure::{displace, needed_admission};
 use super::health::Health;
-use super::permission::lacks_admission;
+use super::permission::{TokenRefusal, lacks_admission};
 use crate::answer::{Answer, Joiner, Request};
 use crate::flags::is_same_token;
 use crate::history::has_published;
@@ -49,19 +49,9 @@ pub enum Refusal {
     /// With that flag, the newcomer would lower the size, or apply the log differently.
     #[error("this member needs {0}={1}, as the cluster has it")]
     Flag(&'static str, usize),
-    /// The newcomer is meant for another cluster.
-    #[error("the leader has another --initial-cluster-token than this member")]
-    OtherToken,
-    /// The request has no proof of the token.
-    #[error(
-        "this member has not proved the cluster's --initial-cluster-token; give it that token, and the version of the leader"
-    )]
-    NoProof,
-    /// The leader cannot check the token of the cluster.
-    #[error(
-        "the voter at {0} has an --initial-cluster-token, and the leader has none; give all members the same token"
-    )]
-    LeaderLacksToken(String),
+    /// The request does not prove the token.
+    #[error(transparent)]
+    Token(#[from] TokenRefusal),
     /// Nothing shows that the process at these URLs may read what users and roles protect.
     #[error(
         "the cluster has authentication and no peer certificates, so this member enters after etcdctl member admit {0}"
@@ -240,7 +230,7 @@ impl Admission<'_> {
             // A request that is only stated has no proof, and must not count as a third machine for another cluster's token.
             if !is_same_token(self.own.token, None) && !is_same_token(self.own.token, stated.token)
             {
-                return Err(Refusal::OtherToken);
+                return Err(TokenRefusal::OtherToken.into());
             }
             if stated.max_learners < self.own.max_learners {
                 return Err(Refusal::Flag("--max-learners", self.own.max_learners));

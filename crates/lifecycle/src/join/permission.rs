@@ -14,12 +14,29 @@
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, ClusterId, member_id};
 
-use super::admission::Refusal;
 use crate::answer::Request;
 use crate::flags::{DEFAULT_TOKEN, is_same_token};
 use crate::orders::Orders;
 use crate::rejoin::Facts;
 use crate::succession::Entries;
+
+/// Why the check of the token fails.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TokenRefusal {
+    /// The newcomer is meant for another cluster.
+    #[error("the leader has another --initial-cluster-token than this member")]
+    OtherToken,
+    /// The request has no proof of the token.
+    #[error(
+        "this member has not proved the cluster's --initial-cluster-token; give it that token, and the version of the leader"
+    )]
+    NoProof,
+    /// The leader cannot check the token of the cluster.
+    #[error(
+        "the voter at {0} has an --initial-cluster-token, and the leader has none; give all members the same token"
+    )]
+    LeaderLacksToken(String),
+}
 
 /// A value of `--initial-cluster-token` other than the default.
 #[derive(Clone)]
@@ -51,7 +68,7 @@ pub(crate) fn check_token(
     own: Option<&Token>,
     peer_urls: &[String],
     proof: Option<u64>,
-) -> Result<(), Refusal> {
+) -> Result<(), TokenRefusal> {
     let Some(own) = own else {
         let has_token = |id| {
             let stated = facts.statement_of(id).and_then(|it| it.voter_token());
@@ -59,13 +76,13 @@ pub(crate) fn check_token(
         };
         let other = facts.cluster.voters().find(|it| has_token(it.id));
         return other.map_or(Ok(()), |it| {
-            Err(Refusal::LeaderLacksToken(it.peer_urls.join(",")))
+            Err(TokenRefusal::LeaderLacksToken(it.peer_urls.join(",")))
         });
     };
     match proof {
-        None => Err(Refusal::NoProof),
+        None => Err(TokenRefusal::NoProof),
         Some(it) if it == own.proof(facts.cluster.id, peer_urls) => Ok(()),
-        Some(_) => Err(Refusal::OtherToken),
+        Some(_) => Err(TokenRefusal::OtherToken),
     }
 }
 

@@ -142,7 +142,12 @@ impl Machine {
             Work::Rejoin(Some(request)) | Work::Admit(request) if self.joins() => {
                 seen.with_facts(&of_own_history(seen, all), task.goal, |facts| {
                     let own = self.settings.secret_token.as_ref();
-                    permission::check_token(facts, own, &request.peer_urls, task.proof)
+                    Ok(permission::check_token(
+                        facts,
+                        own,
+                        &request.peer_urls,
+                        task.proof,
+                    )?)
                 })
             }
             _ => Ok(()),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ferrite_lifecycle::answer::{Answer, Answers, Request, Starting};
 use ferrite_lifecycle::flags::token_digest;
 use ferrite_lifecycle::join::admission::Refusal;
-use ferrite_lifecycle::join::permission::Token;
+use ferrite_lifecycle::join::permission::{Token, TokenRefusal};
 use ferrite_lifecycle::machine::{Action, Event, Failure, JoinSettings, Machine, Settings};
 use ferrite_lifecycle::observation::Observation;
 use ferrite_lifecycle::orders::Orders;
@@ -109,23 +109,24 @@ fn a_request_needs_a_proof_for_its_cluster_and_its_urls() {
     };
     for (request, expected) in [
         (sound.clone(), Ok(())),
-        (request(3, DEFAULT, 7), Err(Refusal::NoProof)),
-        (claims_static_flags, Err(Refusal::NoProof)),
-        (request(3, "other", 7), Err(Refusal::OtherToken)),
-        (request(3, "secret", 8), Err(Refusal::OtherToken)),
+        (request(3, DEFAULT, 7), Err(TokenRefusal::NoProof)),
+        (claims_static_flags, Err(TokenRefusal::NoProof)),
+        (request(3, "other", 7), Err(TokenRefusal::OtherToken)),
+        (request(3, "secret", 8), Err(TokenRefusal::OtherToken)),
         (
             with(request(4, "secret", 7).proof),
-            Err(Refusal::OtherToken),
+            Err(TokenRefusal::OtherToken),
         ),
         (
             with(token_digest("secret", false)),
-            Err(Refusal::OtherToken),
+            Err(TokenRefusal::OtherToken),
         ),
     ] {
         let mut leader = machine(1, "secret", false);
         let seen = voter(&mut leader, 1);
         let served = serve(&mut leader, &seen, "secret", request.clone());
-        assert_eq!(served, expected.map_err(Failure::Refused), "{request:?}");
+        let expected = expected.map_err(|it| Failure::Refused(it.into()));
+        assert_eq!(served, expected, "{request:?}");
     }
 }
 
@@ -134,8 +135,8 @@ fn a_leader_without_a_token_admits_no_newcomer_beside_a_voter_with_one() {
     let mut leader = machine(1, DEFAULT, false);
     let seen = voter(&mut leader, 1);
     let mut beside = |token| serve(&mut leader, &seen, token, request(3, DEFAULT, 7));
-    let refusal = Refusal::LeaderLacksToken(urls(2).concat());
-    assert_eq!(beside("secret"), Err(Failure::Refused(refusal)));
+    let refusal = TokenRefusal::LeaderLacksToken(urls(2).concat());
+    assert_eq!(beside("secret"), Err(Failure::Refused(refusal.into())));
     assert_eq!(beside(DEFAULT), Ok(()));
 }
 
