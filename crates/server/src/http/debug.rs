@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 
 use ::http::{Method, Response, StatusCode};
 use bytes::Bytes;
+use ferrite_cli::secret::HIDDEN;
 use ferrite_node::{Node, hex};
 
 use crate::http::HttpContext;
@@ -47,7 +48,7 @@ pub fn serve_pprof(
     match path.strip_prefix(PROFILES)? {
         "" => Some(endpoints::plain_text(StatusCode::OK, INDEX)),
         "cmdline" => {
-            let arguments = ferrite_cli::environment::command_line();
+            let arguments = public_command_line();
             Some(endpoints::plain_text(StatusCode::OK, arguments.join("\0")))
         }
         "goroutine" => Some(endpoints::plain_text(
@@ -71,9 +72,22 @@ goroutine  what every thread and queue is doing; SIGQUIT writes the same to the 
 Go's other profiles do not exist here: perf(1) profiles a running member.
 ";
 
+/// The command line for any caller. It lacks the cluster's token too, with which a machine can join.
+fn public_command_line() -> Vec<String> {
+    let is_token = |flag: &str| flag.ends_with("-initial-cluster-token");
+    let mut follows_flag = false;
+    let show = |argument: String| match argument.split_once('=') {
+        _ if std::mem::replace(&mut follows_flag, is_token(&argument)) => HIDDEN.to_owned(),
+        Some((flag, _)) if is_token(flag) => format!("{flag}={HIDDEN}"),
+        _ => argument,
+    };
+    let arguments = ferrite_cli::environment::command_line();
+    arguments.into_iter().map(show).collect()
+}
+
 /// Formats the variables like Go's expvar: one per line, sorted by name.
 fn vars(node: &Node) -> String {
-    let arguments = ferrite_cli::environment::command_line();
+    let arguments = public_command_line();
     let memory = Memory::now();
     let all = [
         ("cmdline", serde_json::json!(arguments).to_string()),

@@ -10,6 +10,7 @@ use super::by_join::{
 use super::by_join_beside_copies::kill;
 use crate::beside_others;
 use crate::security::auth::CHEAP;
+use crate::support::wire;
 
 const ROOT: &str = "--user=root:rootpw";
 
@@ -41,14 +42,23 @@ async fn waits_for_admission(cluster: &Cluster, at: usize, url: &str) {
 async fn a_machine_without_the_token_enters_no_cluster() {
     let _shared = beside_others().await;
     let cluster = machines(2).extra_args(&["--cluster-size=1"]).build();
-    start(&cluster, &[0], &["--auto-init"]);
+    let token = ["--initial-cluster-token", "hard-to-guess"];
+    start(&cluster, &[0], &[token[0], token[1], "--auto-init"]);
     order(&cluster, 0, "cluster resize 2").await;
+    // The test kit has given that flag in its other form.
+    let page = wire::get(cluster.member(0).endpoint(), "/debug/vars")
+        .await
+        .body;
+    assert!(
+        page.contains("token=***") && !page.contains(token[1]),
+        "{page}"
+    );
     start(&cluster, &[1], &["--initial-cluster-token=etcd-cluster"]);
     says(&cluster, 1, "another --initial-cluster-token").await;
     vote(&cluster, &[0]).await;
 
     kill(&cluster, &[1]);
-    start(&cluster, &[1], &[]);
+    start(&cluster, &[1], &token);
     vote(&cluster, &[0, 1]).await;
 }
 
