@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, ClusterId, Member, member_id};
-use ferrite_proto::MemberId;
+use ferrite_proto::{LogIndex, MemberId};
 
-use crate::answer::{Answer, Answers, Request, Running, running_at};
+use crate::answer::{Answer, Answers, Request, Role, Running, running_at};
 use crate::directory::Identity;
 use crate::flags::{Flags, token_digest};
 use crate::history::{EMPTY_REVISION, History, has_begun, has_published};
@@ -396,8 +396,15 @@ impl<'a> Survey<'a> {
         if present.iter().filter(|it| !it.is_untouched).count() <= voters / 2 {
             return false;
         }
+        // A careful founder follows no leader until this member runs. If the others are a quorum, it counts as silent.
+        let is_empty = |it: &Role| it.began_empty && it.log_end.1 == LogIndex::ZERO;
+        let mut quorum = present.clone();
+        quorum.retain(|it| !it.is_untouched && !it.role().is_some_and(is_empty));
+        if quorum.len() <= voters / 2 {
+            quorum = present;
+        }
         // A later leader would have raised the term of one member of this quorum.
-        let roles = || present.iter().filter_map(|it| it.role());
+        let roles = || quorum.iter().filter_map(|it| it.role());
         let Some(term) = roles().map(|role| role.term).max() else {
             return true;
         };
