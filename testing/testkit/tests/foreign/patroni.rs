@@ -17,6 +17,9 @@ use crate::cluster_secret::{etcdctl, succeeds};
 const WITNESS: usize = 2;
 /// The ID of the user `nobody` and of its group. PostgreSQL does not run as root.
 const NOBODY: u32 = 65_534;
+/// Python without the packages of the system, as in the page's virtual environment. Patroni would otherwise use an
+/// installed pyOpenSSL, which needs further packages to read a host name in a certificate.
+const PYTHON: [&str; 2] = [SYSTEM_PYTHON, "-S"];
 /// The time limit of each wait: several times the `ttl` of the page.
 const LIMIT: Duration = Duration::from_secs(90);
 /// The pause between two probes. Most probes start processes.
@@ -315,7 +318,8 @@ impl Database {
             .args(["--pid", "--ipc", "--mount-proc", "--kill-child"])
             .args(["setpriv", "--clear-groups", "--pdeathsig=keep"])
             .args([format!("--reuid={NOBODY}"), format!("--regid={NOBODY}")])
-            .args([SYSTEM_PYTHON, "../python/bin/patroni", "patroni.yml"]);
+            .args(PYTHON)
+            .args(["../python/bin/patroni", "patroni.yml"]);
         launch::log_to(&mut command, &self.dir.join("log")).expect("a log file");
         launch::kill_with_parent(&mut command);
         let process = Process(command.spawn().expect("unshare can be run"));
@@ -341,8 +345,10 @@ impl Database {
 
     /// The output of `patronictl list`.
     fn list(&self) -> String {
-        let mut command = self.command(SYSTEM_PYTHON);
-        command.args(["../python/bin/patronictl", "-c", "patroni.yml", "list"]);
+        let mut command = self.command(PYTHON[0]);
+        command
+            .arg(PYTHON[1])
+            .args(["../python/bin/patronictl", "-c", "patroni.yml", "list"]);
         launch::run(&mut command, LIMIT)
             .expect("Python can be run")
             .text()
