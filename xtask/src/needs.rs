@@ -21,7 +21,7 @@ these programs are downloaded into target/ if they are missing:
 with --long, the previous release of Ferrite is built from the history of git
 rustup adds clippy, rustfmt and llvm-tools if they are missing
 these system packages are installed only with --install or in CI:
-  docker.io, docker-compose, debootstrap, chromium, openssl, curl, strace, valgrind, python3-pip, protobuf-compiler, etcd-client,
+  docker.io, docker-compose, debootstrap, chromium, curl, strace, valgrind, python3-pip, protobuf-compiler, etcd-client,
   e2fsprogs, xfsprogs, iproute2, postgresql, python3";
 
 /// Where the suite finds something that tests need.
@@ -75,7 +75,6 @@ const NEEDS: &[(&str, InCi, Source)] = &[
     ("FERRITE_SURFACE", InCi::Optional, Source::Variable(Some("../shared/reference/etcd-surface.md"))),
     ("FERRITE_BACKUP_PLACE", InCi::Optional, Source::Variable(None)),
     ("chromium", InCi::Required, Source::Package),
-    ("openssl", InCi::Optional, Source::Package),
     ("curl", InCi::Optional, Source::Package),
     ("strace", InCi::Optional, Source::Package),
     ("valgrind", InCi::Required, Source::Package),

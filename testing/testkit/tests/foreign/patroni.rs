@@ -143,7 +143,7 @@ impl Sites {
         let issue = format!("cert issue --dir={}", files.display());
         let commands = block("sh").replace("cert issue", &issue);
         let root = ["user add root --no-password", "auth enable"];
-        for line in root.into_iter().chain(commands.lines()) {
+        for line in commands.lines().chain(root) {
             succeeds(&sites.etcdctl(line.trim_start_matches("etcdctl ")));
         }
         for name in ["", "ca.crt", "tls.crt", "tls.key"] {
