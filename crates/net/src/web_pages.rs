@@ -83,10 +83,11 @@ impl WebPages {
     pub fn admit<B>(&self, request: &Request<B>) -> Result<(), ForeignPage> {
         let (headers, host) = (request.headers(), host_of(request));
         let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
-        // A page reads from its own site without `Origin`. Browsers always add `Accept-Language`, and they add `Sec-Fetch-Mode` only
-        // for TLS and loopback, where no rebinding is possible. Node.js sends both headers, and most other programs neither.
-        let may_be_rebound =
-            headers.contains_key(ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode");
+        // A page reads from its own site without `Origin`. Browsers always name a language, and they add `Sec-Fetch-Mode` only for
+        // TLS and loopback, where no rebinding is possible. The `fetch` of Node.js and Deno accepts any language.
+        let may_be_rebound = request.method().is_safe()
+            && headers.get(ACCEPT_LANGUAGE).is_some_and(|it| it != "*")
+            && !headers.contains_key("sec-fetch-mode");
         let named = headers.get_all(ORIGIN).iter().map(text);
         let implied =
             (may_be_rebound && !headers.contains_key(ORIGIN)).then(|| format!("http://{host}"));

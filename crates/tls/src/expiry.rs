@@ -61,7 +61,12 @@ impl Expiry {
             }
             let chain = load::chain(path, bytes)?;
             let certificates = chain.iter().flat_map(|der| Certificate::parse(der));
-            let earliest = certificates.map(|it| it.not_after).min();
+            let dates = Vec::from_iter(certificates.map(|it| it.not_after));
+            // Bundles keep CAs that have expired long ago, and that sign nothing in use.
+            let in_use = dates
+                .iter()
+                .filter(|it| !key.is_empty() || **it > UnixTime::now());
+            let earliest = in_use.min().or(dates.iter().max()).copied();
             ends.extend(earliest.map(|end| (path.clone(), end)));
         }
         (self.contents, self.ends) = (contents, ends);

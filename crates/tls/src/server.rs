@@ -420,11 +420,39 @@ fn paths(info: &TlsInfo) -> Paths<'_> {
 
 fn make(info: &TlsInfo, provider: &CryptoProvider, files: &Files) -> Result<Material, TlsError> {
     let key = files.key(info, paths(info), provider)?;
+    let key = key.ok_or_else(|| TlsError::Library("a listener needs a certificate".into()))?;
+    check_suites_fit(info, provider, &key)?;
     Ok(Material {
-        key: key.ok_or_else(|| TlsError::Library("a listener needs a certificate".into()))?,
+        key,
         rules: match info.asks_for_certificates() {
             true => Some(Arc::new(ClientVerifierConfig::new(files.trusted(info)?))),
             false => None,
         },
     })
+}
+
+/// A suite of TLS 1.2 works with one type of key.
+fn check_suites_fit(
+    info: &TlsInfo,
+    provider: &CryptoProvider,
+    key: &CertifiedKey,
+) -> Result<(), TlsError> {
+    let algorithm = key.key.algorithm();
+    let mut suites = provider
+        .cipher_suites
+        .iter()
+        .filter(|it| it.tls13().is_none());
+    if info.cipher_suites.is_empty()
+        || suites.any(|it| it.usable_for_signature_algorithm(algorithm))
+    {
+        return Ok(());
+    }
+    let text = format!(
+        "no offered suite in --cipher-suites fits the {algorithm:?} key of the certificate, so TLS 1.2 cannot be used"
+    );
+    if info.max_version == Some(cipher_suites::Version::Tls12) {
+        return Err(TlsError::Library(text));
+    }
+    tracing::warn!("{text}");
+    Ok(())
 }

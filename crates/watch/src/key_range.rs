@@ -33,6 +33,15 @@ impl KeyRange {
         start
     }
 
+    /// The end of the range in etcd's representation.
+    pub fn end(&self) -> &[u8] {
+        match self {
+            KeyRange::Key(_) => &[],
+            KeyRange::Range(_, end) => end,
+            KeyRange::From(_) => &[0],
+        }
+    }
+
     /// Whether the range contains the key.
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {

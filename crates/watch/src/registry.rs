@@ -882,6 +882,17 @@ impl Registry {
             .map_or(0, |stream| stream.queued_bytes)
     }
 
+    /// Returns the keys of each watcher of a stream.
+    pub fn key_ranges(&self, id: StreamId) -> Vec<KeyRange> {
+        let numbers = self
+            .streams
+            .get(id.0)
+            .into_iter()
+            .flat_map(|it| it.watchers.values());
+        let watchers = numbers.filter_map(|number| self.watchers.get(*number));
+        watchers.map(|it| it.key_range.clone()).collect()
+    }
+
     /// Returns how far each watcher of a stream is behind.
     pub fn lags(&self, id: StreamId) -> Vec<WatcherLag> {
         let Some(stream) = self.streams.get(id.0) else {

@@ -56,9 +56,18 @@ pub async fn issue(call: &Invocation) -> Result<(), Failure> {
             Port::Peer => ["peer-ca.crt", "peer.crt", "peer.key"],
         };
         let [ca, certificate, key] = names.map(|it| directory.join(it));
-        check_replaceable([&ca, &certificate, &key], &secrets, holder.port())?;
+        check_replaceable(&certificate, &key, &secrets, holder.port())?;
         let issued = secrets.issue(holder).map_err(failed)?;
-        files.push((ca, secrets.ca_pem(holder.port()), 0o644));
+        let previous = match fs::read_to_string(&ca) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            read => read.map_err(|error| {
+                Failure::new(
+                    exit::ERROR,
+                    format!("cannot read {}: {error}", ca.display()),
+                )
+            })?,
+        };
+        files.push((ca, secrets.ca_pem(holder.port(), &previous), 0o644));
         files.push((certificate, issued.certificate, 0o644));
         files.push((key, issued.key, 0o600));
     }
@@ -102,19 +111,19 @@ fn holders(name: &str, values: &ParsedFlags) -> Result<Vec<Holder>, Failure> {
     }
 }
 
-/// Only files that these secrets can issue again are replaced.
+/// Only a key and a certificate that these secrets can issue again are replaced.
 fn check_replaceable(
-    [ca, certificate, key]: [&Path; 3],
+    certificate: &Path,
+    key: &Path,
     secrets: &Secrets,
     port: Port,
 ) -> Result<(), Failure> {
-    let is_own = |path: &Path| {
-        issuer_name(&path.to_string_lossy()).is_ok_and(|it| secrets.names(port).contains(&it))
-    };
-    let foreign = [(ca, ca), (certificate, certificate), (key, certificate)]
+    let issuer = issuer_name(&certificate.to_string_lossy());
+    let is_own = issuer.is_ok_and(|it| secrets.names(port).contains(&it));
+    let foreign = [certificate, key]
         .into_iter()
-        .find(|(path, witness)| path.exists() && !is_own(witness));
-    foreign.map_or(Ok(()), |(path, _)| {
+        .find(|path| path.exists() && !is_own);
+    foreign.map_or(Ok(()), |path| {
         let text = format!(
             "{} is not from this cluster secret; move it away, or choose another --dir",
             path.display()

@@ -277,6 +277,11 @@ impl WatchStream {
             .has_backlog(self.id, revision.0)
     }
 
+    /// Returns the keys of each watcher.
+    pub fn key_ranges(&self) -> Vec<ferrite_watch::KeyRange> {
+        self.hub.0.state.lock().registry.key_ranges(self.id)
+    }
+
     /// Requests a progress notification; see [`Registry::request_progress`].
     pub fn request_progress(&self) {
         let woken = {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use ferrite_net::web_pages::WebPages;
+use ferrite_tls::secret::host_name;
 
 use crate::config::urls::Url;
 use crate::config::values::Values;
@@ -31,10 +32,14 @@ pub fn read(values: &Values) -> HttpSettings {
     let advertised =
         ["advertise-client-urls", "initial-advertise-peer-urls"].map(|it| values.urls(it));
     let own_names = advertised.iter().flatten().filter_map(Url::host);
+    let further_names = values
+        .list("tls-san")
+        .into_iter()
+        .filter_map(|it| host_name(&it));
     HttpSettings {
         web_pages: WebPages {
             origins: values.origins("cors"),
-            own_names: own_names.map(str::to_owned).collect(),
+            own_names: own_names.map(str::to_owned).chain(further_names).collect(),
         },
         hosts: (!hosts.contains("*")).then_some(hosts),
         pprof: values.bool("enable-pprof") || values.text("log-level") == "debug",

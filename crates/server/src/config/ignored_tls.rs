@@ -45,6 +45,7 @@ const OTHER_KEYS: &[&str] = &[
     "crl-file",
     "ca-file",
     "peer-ca-file",
+    "cluster-secret",
 ];
 
 /// A setting that is meant for TLS, and sets nothing.
@@ -59,6 +60,14 @@ pub enum IgnoredSetting {
         place: String,
         /// The key that was probably meant.
         meant: Option<String>,
+    },
+    /// Only the last one of equal keys applies.
+    #[error("the key {key} in {place} replaces an earlier one; keep one of them")]
+    Repeated {
+        /// The key.
+        key: String,
+        /// The file, with the line.
+        place: String,
     },
     /// A flag or a variable has another value than the configuration file.
     #[error("{name} is ignored beside --config-file; remove it, and set {key} in the file")]
@@ -93,7 +102,12 @@ pub(super) fn flags() -> impl Iterator<Item = &'static str> {
 /// Returns the flag for a check of certificates that `name` misspells. Scripts use variables such as `ETCD_CA_FILE`
 /// for their clients, so the other flags do not count.
 pub(super) fn misspelled_check(name: &str) -> Option<&'static str> {
-    resembled(CHECKS, name)
+    resembled(CHECKS, name).or(resembled(&["cluster-secret"], name).map(|_| "cluster-secret-file"))
+}
+
+/// Whether a top-level key of the file decides whom a port admits.
+pub(super) fn is_about_checks(key: &str) -> bool {
+    (SECTIONS.iter().chain(CHECKS)).any(|it| it.eq_ignore_ascii_case(key))
 }
 
 /// Whether an unknown key in the sections `above` of the file `tree` is meant for TLS.

@@ -155,6 +155,12 @@ fn suggest_variable(variable: &str) -> Option<String> {
     (known != name).then(|| env_name(known))
 }
 
+fn misplaced_secret(setting: &str) -> FlagError {
+    FlagError::Invalid(format!(
+        "{setting} contains a cluster secret: put the secret into a file, and name that with --cluster-secret-file"
+    ))
+}
+
 /// Returns the name of the flag that a variable would set.
 fn flag_of_variable(variable: &str) -> Option<String> {
     let name = variable.strip_prefix("ETCD_")?;
@@ -202,6 +208,9 @@ impl Values {
             .into_iter()
             .filter(|(name, _)| name.starts_with("ETCD_"))
             .collect();
+        if let Some((name, _)) = variables.iter().find(|it| secret::has_cluster_secret(it.1)) {
+            return Err(misplaced_secret(name));
+        }
         let file = match values.text("config-file") {
             "" => variables.get("ETCD_CONFIG_FILE").map_or("", String::as_str),
             path => path,
@@ -222,9 +231,7 @@ impl Values {
     fn with_secrets_apart(mut self) -> Result<Self, FlagError> {
         for (flag, value) in &mut self.given {
             if secret::has_cluster_secret(value) {
-                return Err(FlagError::Invalid(format!(
-                    "--{flag} contains a cluster secret: put the secret into a file, and name that with --cluster-secret-file"
-                )));
+                return Err(misplaced_secret(&format!("--{flag}")));
             }
             let shown = secret::shown(flag, value).into_owned();
             if shown != *value {
@@ -262,7 +269,9 @@ impl Values {
         for (name, value) in variables {
             let is_off = value.is_empty() || go_text::parse_bool(value).is_ok_and(|on| !on);
             let meant = flag_of_variable(name).and_then(|it| ignored_tls::misspelled_check(&it));
-            if let Some(flag) = meant.filter(|flag| !is_off && !self.is_set(flag)) {
+            // `ETCD_CLIENT_CERT_PATH` is no misspelled switch.
+            let fits = |flag: &str| find(flag).is_some_and(|it| check(it, value).is_ok());
+            if let Some(flag) = meant.filter(|flag| !is_off && fits(flag) && !self.is_set(flag)) {
                 self.ignored_tls.push(IgnoredSetting::Variable {
                     name: name.clone(),
                     meant: env_name(flag),
@@ -360,10 +369,21 @@ impl Values {
             name: key,
             successor: successor.line(),
         }));
-        let mut ignored_tls = Vec::new();
+        let repeated = contents.lines.repeated().into_iter();
+        let repeated = repeated.filter(|(top, ..)| ignored_tls::is_about_checks(top));
+        let mut ignored_tls =
+            Vec::from_iter(repeated.map(|(_, key, line)| IgnoredSetting::Repeated {
+                key: key.to_owned(),
+                place: format!("{path}:{line}"),
+            }));
+        let has_peer_ca = (contents.settings.iter())
+            .any(|(flag, value)| *flag == "peer-trusted-ca-file" && !value.is_empty());
         for unknown in contents.unknown {
             let line = contents.lines.find(&unknown.key);
-            if unknown.is_tls {
+            // Many guides have this key. The CA alone makes the check that it asks for.
+            let is_implied =
+                has_peer_ca && unknown.key == "peer-transport-security.peer-client-cert-auth";
+            if unknown.is_tls && !is_implied {
                 ignored_tls.push(IgnoredSetting::Key {
                     key: unknown.key.clone(),
                     place: line.map_or_else(|| path.to_owned(), |line| format!("{path}:{line}")),

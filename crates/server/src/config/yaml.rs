@@ -68,6 +68,17 @@ impl KeyLines {
         reader.keys
     }
 
+    /// Returns each key that its mapping has had before: the key above it, or itself at the top; the key, and its line.
+    pub(super) fn repeated(&self) -> Vec<(&str, &str, usize)> {
+        let mut seen = std::collections::BTreeSet::new();
+        let again =
+            (self.0.iter()).filter(|it| !seen.insert((it.parent, it.key.to_ascii_lowercase())));
+        let top = |one: &KeyLine| one.parent.and_then(|it| self.0.get(it));
+        again
+            .map(|it| (top(it).unwrap_or(it).key.as_str(), it.key.as_str(), it.line))
+            .collect()
+    }
+
     /// Returns the line of `section.key`. For a key that an alias has added, returns the line that defines it.
     pub(super) fn find(&self, path: &str) -> Option<usize> {
         let last = |wanted: &dyn Fn(&KeyLine) -> bool| self.0.iter().rposition(wanted);

@@ -46,6 +46,11 @@ impl Port {
             Port::Peer => "peer",
         }
     }
+
+    /// The beginning of the common name of its CAs.
+    pub(super) fn ca_prefix(self) -> String {
+        format!("{ORGANIZATION} {} CA ", self.label())
+    }
 }
 
 /// Who shows a certificate.
@@ -113,11 +118,7 @@ impl Authority {
             KeyPair::from_der_and_sign_algo(&der, &PKCS_ECDSA_P256_SHA256).ok()
         });
         let (key, id) = (key.zip(expand(" id", 0))).ok_or_else(|| failed("no key is derived"))?;
-        let name = format!(
-            "{ORGANIZATION} {} CA {}",
-            port.label(),
-            hex::encode(&id[..8])
-        );
+        let name = port.ca_prefix() + &hex::encode(&id[..8]);
         let mut params = without_expiry(Vec::new(), Some(&name))?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];

@@ -7,6 +7,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 
@@ -68,10 +70,22 @@ impl Secrets {
         signer.ok_or_else(|| failed("no secret"))?.issue(holder)
     }
 
-    /// The certificates of the CAs for a port, in PEM format.
+    /// The certificates of the CAs for a port, in PEM format. Of the `previous` file, the CAs that belong to no secret are kept.
     #[must_use]
-    pub fn ca_pem(&self, port: Port) -> String {
-        self.of(port).iter().map(|it| it.pem.as_str()).collect()
+    pub fn ca_pem(&self, port: Port, previous: &str) -> String {
+        let is_foreign = |block: &&str| {
+            let der = CertificateDer::from_pem_slice(block.as_bytes());
+            der.is_ok_and(|it| {
+                !Certificate::names_in(&it)
+                    .common_name
+                    .starts_with(&port.ca_prefix())
+            })
+        };
+        let kept = previous
+            .split_inclusive("-----END CERTIFICATE-----")
+            .filter(is_foreign);
+        let blocks = self.of(port).iter().map(|it| it.pem.as_str()).chain(kept);
+        blocks.flat_map(|it| [it.trim(), "\n"]).collect()
     }
 
     /// The common names of these CAs. They identify the secrets, and reveal nothing about them.

@@ -21,6 +21,8 @@ pub(super) enum Malformed {
         "line {0} is no cluster secret. A password cannot serve as one, because anybody who reaches a member could test guesses; make a secret with \"etcdctl cluster secret\""
     )]
     Password(usize),
+    #[error("line {0} has a comment; the file of the cluster secret may hold only secrets")]
+    Comment(usize),
     #[error("the cluster secret in line {0} has a version that this program does not know")]
     Version(usize),
     #[error("the cluster secret in line {0} is cut short or mistyped: its checksum does not match")]
@@ -57,16 +59,22 @@ fn decode(word: &str, line: usize) -> Result<Bytes, Malformed> {
     is_whole.then_some(bytes).ok_or(Malformed::Checksum(line))
 }
 
-/// Returns the different secrets of a file in their order. `#` begins a comment.
+/// Returns the different secrets of a file in their order.
+///
+/// `cat` joins two lines if a file lacks its last newline. So a secret may follow another directly, and there are no comments, which
+/// would hide it.
 pub(super) fn parse(file: &[u8]) -> Result<Vec<Bytes>, Malformed> {
     let is_separator = |c: char| c.is_whitespace() || "\"'\u{201c}\u{201d}\u{feff}".contains(c);
+    let text = ferrite_go_text::decode_text(file).to_ascii_uppercase();
     let mut secrets = Vec::new();
-    for (index, line) in ferrite_go_text::decode_text(file).lines().enumerate() {
-        // A line may end with a carriage return alone.
-        let parts = line.split('\r').filter_map(|it| it.split('#').next());
-        for word in parts.flat_map(|it| it.split(is_separator)) {
-            if word.is_empty() {
-                continue;
+    for (index, line) in text
+        .replace(PREFIX, &format!(" {PREFIX}"))
+        .lines()
+        .enumerate()
+    {
+        for word in line.split(is_separator).filter(|it| !it.is_empty()) {
+            if word.starts_with('#') {
+                return Err(Malformed::Comment(index + 1));
             }
             let bytes = decode(word, index + 1)?;
             if !secrets.contains(&bytes) {
@@ -101,8 +109,9 @@ mod tests {
             [
                 format!("{one}\n{two}"),
                 format!("\u{feff}{one}\r\n\u{feff}{two}\r\n\r\n"),
-                format!("# signs\r{one}\r{two}\r"),
-                format!("  \"{one}\" # since May\n\t'{two}'\u{a0}\n{one}"),
+                format!("{one}\r{two}\r"),
+                format!("{one}{two}"),
+                format!("  \"{one}\"\n\t'{two}'\u{a0}\n{one}"),
                 format!("{} {}", one.to_lowercase(), two.to_uppercase()),
             ]
             .map(String::into_bytes),
@@ -117,7 +126,8 @@ mod tests {
         let one = encode(&ONE);
         let three = [ONE, TWO, [3; 32]].map(|it| encode(&it)).join("\n");
         for (file, fault) in [
-            ("\n# later\n", Malformed::Empty),
+            (" \n", Malformed::Empty),
+            (&format!("{one} # production{one}"), Malformed::Comment(1)),
             ("correct-horse battery", Malformed::Password(1)),
             ("ferrite-is-my-password", Malformed::Password(1)),
             (&hex::encode(ONE), Malformed::Password(1)),
@@ -127,7 +137,6 @@ mod tests {
                 &format!("\n{}", one.replacen("a1", "a2", 1)),
                 Malformed::Checksum(2),
             ),
-            (&one.repeat(2), Malformed::Checksum(1)),
             (&three, Malformed::TooMany),
         ] {
             assert_eq!(parse(file.as_bytes()), Err(fault), "{file}");

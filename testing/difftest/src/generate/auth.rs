@@ -31,10 +31,18 @@ fn logins() -> impl Iterator<Item = Step> {
         })
 }
 
+/// A watcher of etcd outlasts the loss of its rights, and one of Ferrite does not.
+fn close_streams() -> impl Iterator<Item = Step> {
+    (0..STREAMS).map(|stream| Step {
+        client: ROOT,
+        call: Call::CloseStream { stream },
+    })
+}
+
 impl Generator {
     /// Some requests about users and roles without authentication, then random requests with authentication.
     pub(super) fn auth(&mut self) -> Vec<Step> {
-        let mut steps = Vec::new();
+        let mut steps = Vec::from_iter(close_streams());
         for _ in 0..self.rng.between(2, 8) {
             let call = self.administration();
             steps.push(self.by_anyone(call));
@@ -82,7 +90,10 @@ impl Generator {
             {
                 0 => self.flat_kv(),
                 1 => self.lease(),
-                2 => self.administration(),
+                2 => {
+                    steps.extend(close_streams());
+                    self.administration()
+                }
                 // Root keeps its token, because later steps need it.
                 3 if client != ROOT => Call::Token(self.token()),
                 4 if client != ROOT => self.login(),
@@ -122,9 +133,11 @@ impl Generator {
     /// Disables and enables authentication again. While it is disabled, etcd 3.5.1 still rejects calls with an
     /// expired token (AU-14). So the tokens are removed, and the streams that were opened with one are closed.
     fn interlude(&mut self, steps: &mut Vec<Step>) {
-        let mut by_root = vec![Call::AuthDisable];
-        by_root.extend((0..STREAMS).map(|stream| Call::CloseStream { stream }));
-        steps.extend(by_root.into_iter().map(|call| Step { client: ROOT, call }));
+        steps.push(Step {
+            client: ROOT,
+            call: Call::AuthDisable,
+        });
+        steps.extend(close_streams());
         let without = |client| Step {
             client,
             call: Call::Token(Token::None),

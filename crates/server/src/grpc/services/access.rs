@@ -41,6 +41,14 @@ impl ReadPermission {
     }
 }
 
+fn user_exists(state: &State, who: &AuthInfo) -> Result<(), AuthError> {
+    match state.is_admin_permitted(who) {
+        Err(AuthError::UserEmpty) if who.revision == 0 => Err(AuthError::UserEmpty),
+        Err(AuthError::UserEmpty | AuthError::UserNotFound) => Err(AuthError::PermissionDenied),
+        _ => Ok(()),
+    }
+}
+
 impl LocalMember {
     async fn auth_info(&self, caller: &Caller) -> Result<Option<AuthInfo>, Error> {
         if caller.is_authorized() {
@@ -136,6 +144,17 @@ impl LocalMember {
         }
     }
 
+    /// Like [`LocalMember::require_user`], but refuses a certificate whose name is no user, such as that of a deleted one.
+    ///
+    /// # Errors
+    /// Returns the status for the client.
+    pub async fn require_existing_user(&self, caller: &Caller) -> Result<(), Status> {
+        match self.node.auth().enabled() {
+            true => self.authorize(caller, user_exists).await.map(drop),
+            false => Ok(()),
+        }
+    }
+
     /// Requires the root role. Allows every caller while authentication is disabled.
     ///
     /// # Errors
@@ -202,6 +221,7 @@ impl LocalMember {
         let auth_info = auth_info.ok_or_else(|| status::auth(AuthError::UserEmpty))?;
         let leases = self.node.leases();
         let state = auth.state();
+        user_exists(&state, &auth_info).map_err(status::auth)?;
         check(&Checker::new(&state, &auth_info, &|id| leases.keys(id))).map_err(status::auth)?;
         // Root's permissions do not depend on users and roles.
         let root = state.enabled() && state.is_admin_permitted(&auth_info).is_ok();

@@ -60,7 +60,7 @@ impl LeaseService {
         self.member.check_quota(LEASE_GRANT_COST)?;
         let caller = Caller::of(&request);
         self.member.refresh_rights().await?;
-        self.member.require_user(&caller).await?;
+        self.member.require_existing_user(&caller).await?;
         let request = request.into_inner();
         caller.record().audit(|entry| {
             entry.id("lease", request.id.cast_unsigned());
@@ -90,7 +90,7 @@ impl LeaseService {
             .record()
             .audit(|entry| entry.revocation(id, leases.keys(id).unwrap_or_default()));
         self.member.refresh_rights().await?;
-        self.member.require_user(&caller).await?;
+        self.member.require_existing_user(&caller).await?;
         let request = InternalRaftRequest {
             lease_revoke: Some(request.into_inner()),
             ..InternalRaftRequest::default()

@@ -27,6 +27,7 @@ mod traced;
 pub mod watch;
 mod watch_budget;
 mod watch_load;
+mod watch_rights;
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -28,6 +28,7 @@ use super::response_stream::{ResponseSender, ResponseStream};
 use super::traced::WatchSpans;
 use super::watch_budget::{self, Detached, LongKeys, WatchBudget};
 use super::watch_load::{count_events, count_history_read};
+use super::watch_rights::WatchRights;
 use super::{CallBudget, LocalMember, is_compressed, is_failure, requires_leader};
 use crate::grpc::credentials::Caller;
 use crate::grpc::own_body::{NoMessages, Outgoing, stream_response};
@@ -135,7 +136,7 @@ impl WatchService {
             on_history: || count_history_read(record, self.member.node.watch_hub(), id),
             place: Default::default(),
         };
-        let mut long_keys = LongKeys::default();
+        let (mut long_keys, mut rights) = (LongKeys::default(), WatchRights::default());
         let mut progress = every(with_jitter(
             self.progress_interval.max(PROGRESS_INTERVAL_MIN),
         ));
@@ -147,7 +148,7 @@ impl WatchService {
                 request = incoming.message(), if half_open => match request {
                     Ok(Some(request)) => {
                         let span = spans.start(&request);
-                        let response = self.request(&stream, call, &mut long_keys, request).await?;
+                        let response = self.request(&stream, call, &mut long_keys, &mut rights, request).await?;
                         record.count(outcome(response.as_ref()));
                         if let Some(response) = response {
                             spans.record_response(span, &response);
@@ -168,6 +169,7 @@ impl WatchService {
                 work = stream.wait_for_work(&budget) => {
                     let ended = |error| status::watch_ended(&error);
                     let mut deliveries = stream.complete(work.map_err(ended)?, &budget).await.map_err(ended)?;
+                    rights.confirm(&self.member, &call.caller, &stream).await?;
                     count_events(record, &deliveries);
                     let detached = watch_budget::detach(&call.budget, store, &mut deliveries);
                     let _taken = watch_budget::keep(&call.budget, &deliveries);
@@ -202,6 +204,7 @@ impl WatchService {
         stream: &WatchStream,
         call: &Call,
         long_keys: &mut LongKeys,
+        rights: &mut WatchRights,
         request: WatchRequest,
     ) -> Result<Option<WatchResponse>, Status> {
         let caller = &call.caller;
@@ -211,7 +214,7 @@ impl WatchService {
                 record.set_keys(key, end);
                 record.audit(|entry| entry.access(Access::Range, key, end));
                 // If the rights cannot be checked, the stream ends and the client resumes it. A refused watcher would end for good.
-                let permitted = match self.authorize_watch(caller, &request).await {
+                let permitted = match rights.permit(&self.member, caller, &request).await {
                     Err(status) if status.code() == Code::Unavailable => {
                         record.audit_result(Some(&status));
                         return Err(status);
@@ -252,29 +255,6 @@ impl WatchService {
                 None
             }
         })
-    }
-
-    /// Checks permission once: an existing watcher continues even if its user loses the permission.
-    async fn authorize_watch(
-        &self,
-        caller: &Caller,
-        request: &WatchCreateRequest,
-    ) -> Result<(), Status> {
-        // The watch hub rejects negative start revisions, and that error takes precedence.
-        if request.start_revision < 0 {
-            return Ok(());
-        }
-        self.member.refresh_rights().await?;
-        // An empty key means the smallest one. The range end is checked as it was sent.
-        let key: &[u8] = match &request.key[..] {
-            [] => &[0],
-            key => key,
-        };
-        let judged = self.member.authorize_read(caller, |state, who| {
-            state.is_range_permitted(who, key, &request.range_end)
-        });
-        // Nothing was read yet, so there is no result to withhold if permissions change.
-        judged.await.map(|_right| ())
     }
 
     fn refuse(&self, refused: &Status) -> WatchResponse {

@@ -205,7 +205,14 @@ async fn issued_files_log_in_until_their_user_is_deleted() {
     assert!(response.contains("\"token\""), "{response}");
 
     succeeds(format!("{root} user delete app")).await;
-    fails(format!("{app} get /app/k"), "permission denied").await;
+    for command in [
+        "get /app/k",
+        "lease grant 60",
+        "lease list",
+        "lease revoke 1",
+    ] {
+        fails(format!("{app} {command}"), "permission denied").await;
+    }
 
     let connection = Vec::from_iter(root.split(' '));
     let checked = run_ferrite(
@@ -353,7 +360,11 @@ async fn cert_issue_replaces_only_its_own_files() {
     let key = || fs::read(app.join("tls.key")).expect("a key");
     issue(&secret, &app, "app").await;
     let first = key();
+    let cas = || fs::read_to_string(app.join("ca.crt")).expect("the CAs");
+    let company = fs::read_to_string(Pki::new(directory.path(), "company").ca()).expect("a CA");
+    fs::write(app.join("ca.crt"), cas() + &company).expect("a file");
     issue(&secret, &app, "app").await;
+    assert!(cas().ends_with(&company) && cas().matches("BEGIN").count() == 2);
     let second = key();
     assert_ne!(first, second);
 

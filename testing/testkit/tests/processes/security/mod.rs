@@ -12,4 +12,5 @@ mod requests_beside_etcd;
 mod secrets_in_output;
 mod tls;
 mod tls_settings;
+mod watcher_rights;
 mod web_pages;

@@ -96,10 +96,13 @@ fn a_cluster_secret_in_the_wrong_place_is_not_printed() {
         ),
         (format!("{etcd} --max-wals={secret}"), "FERRITE1-***"),
         (format!("{etcd} {secret}"), "FERRITE1-***"),
-        (format!("ETCD_CONFIG_FILE={secret} {etcd}"), "FERRITE1-***"),
         (
-            format!("ETCD_CLUSTER_SECRET={secret} {etcd} --heartbeat-interval=0"),
-            "SECRET=***",
+            format!("ETCD_CONFIG_FILE={secret} {etcd}"),
+            "contains a cluster secret",
+        ),
+        (
+            format!("ETCD_CLUSTER_SECRET={secret} {etcd}"),
+            "ETCD_CLUSTER_SECRET contains a cluster secret",
         ),
         (
             format!("etcdctl --endpoints={client} --debug --cacert={secret} get k"),

@@ -33,6 +33,8 @@ impl Machine {
         let (dir, mut ports) = (tempfile::tempdir().expect("a directory"), Ports::default());
         let pki = Pki::new(dir.path(), "ca");
         let own = pki.issue("own", &CertParams::hosts(&["127.0.0.1"]));
+        let secret = ferrite_client::tls::secret::generate().expect("a secret");
+        std::fs::write(dir.path().join("secret"), secret).expect("a file");
         let [client, peer, other] = [(); 3].map(|()| format!("127.0.0.1:{}", ports.take()));
         Machine {
             dir,
@@ -155,6 +157,7 @@ http | --cluster-secret-file=secret | --cluster-secret-file needs an https URL i
 http | --cluster-secret-file=secret | --cluster-secret-file needs an https URL in --listen-peer-urls
 https | --cluster-secret-file=secret --auto-tls | --cluster-secret-file replaces --auto-tls
 https | --cluster-secret-file=secret --peer-auto-tls | --cluster-secret-file replaces --peer-auto-tls
+https | --cluster-secret-file=secret --tls-max-version=TLS1.2 --cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 | fits the ECDSA key
 https | PAIRS --tls-san=a | --tls-san needs --cluster-secret-file
 https | witness PAIRS --peer-cert-allowed-cn=a | --peer-cert-allowed-cn needs --peer-trusted-ca-file
 http | witness --cluster-secret-file=secret | --cluster-secret-file needs an https URL in --listen-peer-urls
@@ -166,6 +169,8 @@ http | client-cert-auth: true | the key client-cert-auth in etcd.yml:6 sets noth
 http | peer-crl-file: crl | write peer-transport-security.crl-file
 http | allowed-cn: [a] | the key allowed-cn in
 http | ETCD_TRUSTED_CA_FILE: ca.pem | the key ETCD_TRUSTED_CA_FILE in
+http | cluster-secret: secret | the key cluster-secret in
+https | client-transport-security: {client-cert-auth: true, client-cert-auth: false} | the key client-cert-auth in etcd.yml:6 replaces an earlier one
 http | cluster-secret-fle: secret | write cluster-secret-file
 http | client-transport-security: {client-cert-atuh: true} | write client-transport-security.client-cert-auth
 http | peer-transport-security: {peer-client-cert-auth: true} | write peer-transport-security.client-cert-auth
@@ -196,6 +201,11 @@ async fn incomplete_checks_of_certificates_refuse_the_start() {
     let arguments = machine.arguments("https", "PAIRS");
     let message = "sets nothing; write ETCD_PEER_TRUSTED_CA_FILE";
     machine.refuses(&arguments, &misspelled, message).await;
+    let secret = ferrite_client::tls::secret::generate().expect("a secret");
+    let message = "ETCD_TOKEN contains a cluster secret";
+    machine
+        .refuses(&arguments, &[("ETCD_TOKEN", &secret)], message)
+        .await;
     for (line, message) in [
         (
             "--cert-file=own.crt --key-file=own.key --client-crl-file=crl",
@@ -245,7 +255,7 @@ client-transport-security:
   auto-tls: true
 peer-transport-security:
   <<: *files
-  peer-client-cert-auth: false
+  peer-client-cert-auth: true
 ";
 
 #[tokio::test]
@@ -367,8 +377,15 @@ async fn the_expiry_metric_follows_the_certificates_in_use() {
     assert_eq!(days_left(&own.cert).await, 2.0);
     // A later certificate in a chain or in a file of CAs counts too.
     write(&own.cert, cert + &read(&old.cert));
-    write(&ca, read(&ca) + &read(&old.cert));
+    let ending = pki.issue("ending", &CertParams::hosts(&["127.0.0.1"]));
+    write(&ca, read(&ca) + &read(&old.cert) + &read(&ending.cert));
     assert_eq!(days_left(&own.cert).await, -1.0);
+    assert_eq!(
+        days_left(&ca).await,
+        2.0,
+        "an expired CA beside valid ones is not in use"
+    );
+    write(&ca, read(&old.cert));
     assert_eq!(days_left(&ca).await, -1.0);
 }
 

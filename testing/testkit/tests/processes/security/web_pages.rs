@@ -23,7 +23,7 @@ const NO_PAGE: [&str; 6] = [
     "Host: [::1]:2379\r\nOrigin: http://[::1]:2379\r\n",
     "Host: 10.0.0.1\r\nOrigin: http://10.0.0.1\r\n",
     "Host: 10.0.0.1:2379\r\nAccept-Language: en\r\n",
-    "Host: alias:2379\r\nAccept-Language: *\r\nSec-Fetch-Mode: cors\r\n",
+    "Host: alias:2379\r\nAccept-Language: *\r\n",
     "Host: alias:2379\r\n",
 ];
 const UPGRADE: &str = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
