@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
 
-pub use text_file::decode_text;
+pub use text_file::{NotText, decode_text};
 
 /// Formats bytes like Go's `%q`.
 pub fn quote(bytes: &[u8]) -> String {

@@ -4,8 +4,9 @@
 //! The crate `domain` exchanges the messages. This module only tries the servers in Go's order, and words the errors.
 //! That crate's `StubResolver` does not say which server failed, and panics if its task is cancelled before a query.
 //!
-//! With `hickory-resolver`, users would lose answers that are truncated inside a record, and name servers at link-local
-//! addresses, such as `fe80::1%eth0`.
+//! `hickory-resolver` 0.26 drops an answer that is truncated inside a record, instead of asking again over TCP
+//! (`members_are_found_by_srv_records`). It also drops the interface of a name server such as `fe80::1%eth0`
+//! (`a_scoped_address_needs_an_existing_interface`), and ignores `options use-vc`.
 
 use std::net::SocketAddr;
 

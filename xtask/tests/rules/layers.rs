@@ -61,13 +61,15 @@ const NEVER_SHIPPED: &[&str] = &[
 /// External crates that a pure crate may use. `parking_lot` provides the lock of a shared view, which is held only
 /// briefly. `bcrypt` is a pure function that gets the salt as an argument. `time` only converts dates. The stubs of `tonic` are behind a
 /// feature that no pure crate enables. `flate2` only converts buffers. `stacker` only runs a function on a larger stack.
-/// `unicode-properties` only has tables.
+/// `unicode-properties` only has tables. `tungstenite` only converts the headers of frames.
 const PURE: &[&str] = &[
     "base64",
     "bcrypt",
     "bytes",
     "crc32c",
+    "encoding_rs",
     "flate2",
+    "memchr",
     "parking_lot",
     "prost",
     "serde",
@@ -76,6 +78,7 @@ const PURE: &[&str] = &[
     "stacker",
     "thiserror",
     "time",
+    "tungstenite",
     "unicode-properties",
 ];
 

@@ -258,21 +258,9 @@ pub(super) fn read_bytes(path: &str) -> Result<Vec<u8>, String> {
 /// # Errors
 /// Returns a [`FileError`] with etcd's message.
 pub fn parse(bytes: Vec<u8>) -> Result<Contents, FileError> {
-    let text = yaml_text::prepare(&go_text::decode_text(&bytes));
-    let undecodable = check_encoding(&bytes)
-        .err()
-        .map(|why| (why, char::REPLACEMENT_CHARACTER));
-    // The parser would take a zero for the end of the file.
-    let zero = text
-        .contains('\0')
-        .then_some(("control characters are not allowed", '\0'));
-    if let Some((why, character)) = undecodable.or(zero) {
-        let before = text.chars().take_while(|c| *c != character);
-        let line = 1 + before.filter(|c| *c == '\n').count();
-        return Err(invalid_yaml(format!(
-            "{why}; line {line}: save the file as UTF-8"
-        )));
-    }
+    let text = go_text::decode_text(&bytes)
+        .map_err(|error| invalid_yaml(format!("invalid characters; {error}")))?;
+    let text = yaml_text::prepare(&text);
     let mut tree = yaml::parse(&text).map_err(invalid_yaml)?;
     let removed = successors::replace_keys(&mut tree);
     let lines = KeyLines::of(&text);
@@ -334,24 +322,6 @@ impl Mistake {
 
 fn invalid_yaml(why: String) -> FileError {
     FileError::Logged(format!("error converting YAML to JSON: yaml: {why}"))
-}
-
-/// Checks that the bytes are UTF-8, or UTF-16 with a byte order mark, which PowerShell writes. Returns etcd's reason.
-fn check_encoding(bytes: &[u8]) -> Result<(), &'static str> {
-    let unit: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ if str::from_utf8(bytes).is_ok() => return Ok(()),
-        _ => return Err("invalid leading UTF-8 octet"),
-    };
-    let (units, rest) = bytes.as_chunks::<2>();
-    if !rest.is_empty() {
-        return Err("incomplete UTF-16 character");
-    }
-    match char::decode_utf16(units.iter().map(|bytes| unit(*bytes))).all(|c| c.is_ok()) {
-        true => Ok(()),
-        false => Err("incomplete UTF-16 surrogate pair"),
-    }
 }
 
 /// Returns the unknown keys in a file.
@@ -813,12 +783,6 @@ enable-v2: false
             let unknown = Vec::from_iter(unknown.map(|it| (&*it.key, it.suggestion.as_deref())));
             assert_eq!(unknown, [("enable-v2", None)]);
         }
-        std::fs::write(path, b"\xff\xfea\0b").expect("it is written");
-        let error = read(path).expect_err("half a character");
-        assert_eq!(
-            error,
-            invalid_yaml("incomplete UTF-16 character; line 1: save the file as UTF-8".into())
-        );
     }
 
     fn refused(text: &str) -> String {

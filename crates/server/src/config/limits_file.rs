@@ -6,7 +6,7 @@
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use ferrite_cli::go_text::decode_text;
+use ferrite_cli::go_text::{NotText, decode_text};
 use ferrite_node::admission::limits::Rule;
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
 
@@ -38,6 +38,9 @@ pub enum LimitsError {
     /// The file is too large.
     #[error("the file is larger than {BYTES_MAX} bytes")]
     TooLarge,
+    /// The file has a wrong encoding.
+    #[error(transparent)]
+    NotText(#[from] NotText),
     /// The file has a mistake in this line.
     #[error("line {0}: {1}")]
     Mistake(usize, String),
@@ -69,26 +72,13 @@ pub fn read(path: &Path) -> Result<Vec<Rule>, LimitsError> {
 }
 
 fn parse(bytes: &[u8]) -> Result<Vec<Rule>, LimitsError> {
-    let text = decode(bytes)?;
+    let text = yaml_text::prepare(&decode_text(bytes)?);
     let mut reader = Reader {
         parser: Parser::new_from_str(&text),
         text: &text,
         line: 1,
     };
     reader.file()
-}
-
-fn decode(bytes: &[u8]) -> Result<String, LimitsError> {
-    let text = yaml_text::prepare(&decode_text(bytes));
-    // The parser would take a zero for the end of the file.
-    let is_invalid = |line: &str| line.contains([char::REPLACEMENT_CHARACTER, '\0']);
-    match text.lines().position(is_invalid) {
-        Some(index) => Err(LimitsError::Mistake(
-            index + 1,
-            "the text is neither UTF-8 nor UTF-16; save the file as UTF-8".into(),
-        )),
-        None => Ok(text),
-    }
 }
 
 struct Reader<'a> {
@@ -307,17 +297,16 @@ mod tests {
         let typed = CLEAN.replace("log-only: true", "Log_Only:  Yes  # for a week");
         let line_ends = ["\r\n", "\r", " \n\n"].map(|end| CLEAN.replace('\n', end));
         for text in [CLEAN.into(), quoted, typed].into_iter().chain(line_ends) {
-            for text in [format!("\u{feff}{text}"), text] {
-                let utf16 =
-                    |order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect();
-                let saved: [Vec<u8>; 3] = [
-                    text.clone().into(),
-                    utf16(u16::to_le_bytes),
-                    utf16(u16::to_be_bytes),
-                ];
-                for bytes in saved {
-                    assert_eq!(parse(&bytes).expect("valid"), wanted, "{bytes:?}");
-                }
+            let marked = format!("\u{feff}{text}");
+            let utf16 = |order: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(order).collect();
+            let saved: [Vec<u8>; 4] = [
+                text.into(),
+                marked.clone().into(),
+                utf16(u16::to_le_bytes),
+                utf16(u16::to_be_bytes),
+            ];
+            for bytes in saved {
+                assert_eq!(parse(&bytes).expect("valid"), wanted, "{bytes:?}");
             }
         }
         for none in ["rules: []", "rules:\n# - name: a\n", "{\"rules\": []}"] {

@@ -1,6 +1,7 @@
 //! The text form of a cluster secret. See `docs/reference/formats/cluster-secret.md`.
 
 use aws_lc_rs::digest::{SHA256, digest};
+use ferrite_go_text::{NotText, decode_text};
 
 /// The beginning of every secret, in any version.
 const PREFIX: &str = "FERRITE";
@@ -15,6 +16,8 @@ pub(super) type Bytes = [u8; 32];
 /// Why a file is no list of secrets. No message repeats a part of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Malformed {
+    #[error(transparent)]
+    NotText(#[from] NotText),
     #[error("the file has no cluster secret; make one with \"etcdctl cluster secret\"")]
     Empty,
     #[error(
@@ -65,7 +68,7 @@ fn decode(word: &str, line: usize) -> Result<Bytes, Malformed> {
 /// would hide it.
 pub(super) fn parse(file: &[u8]) -> Result<Vec<Bytes>, Malformed> {
     let is_separator = |c: char| c.is_whitespace() || "\"'\u{201c}\u{201d}\u{feff}".contains(c);
-    let text = ferrite_go_text::decode_text(file).to_ascii_uppercase();
+    let text = decode_text(file)?.to_ascii_uppercase();
     let mut secrets = Vec::new();
     for (index, line) in text
         .replace(PREFIX, &format!(" {PREFIX}"))

@@ -119,7 +119,9 @@ async fn history(storage: Storage, values: &ParsedFlags) -> Result<History, Fail
                 let reason = go_text::system(&error);
                 bad(format!("--identity {}: {reason}", file.display()))
             })?;
-            Identities::parse(&go_text::decode_text(&bytes))?
+            let text = go_text::decode_text(&bytes)
+                .map_err(|error| bad(format!("--identity {}: {error}", file.display())))?;
+            Identities::parse(&text)?
         }
         None => Identities::default(),
     };
