@@ -1,363 +1,242 @@
-//! Converts JSON to protobuf messages like Go's `protojson`, with its error messages.
+//! Converts JSON to protobuf messages by the rules of Go's `protojson`. Unknown fields are ignored.
 //!
-//! The input comes from [`crate::ValueDecoder`], which has checked its syntax. This module checks that texts are
-//! valid UTF-8 and that values match their fields. Unknown fields are ignored.
+//! `serde_json` parses the text, and the visitors here encode each value as they meet it, without a tree.
+
+use std::fmt;
 
 use base64::Engine as _;
 use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use prost::encoding::encode_varint;
+use serde::Deserializer;
+use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-use crate::schema::{Enum, Field, Kind, Message};
-use crate::{DEPTH_MAX, JsonError, number};
+use crate::schema::{Field, Kind, Message};
+use crate::{DEPTH_MAX, JsonError};
 
-const fn engine(alphabet: &alphabet::Alphabet, padding: DecodePaddingMode) -> GeneralPurpose {
-    let config = GeneralPurposeConfig::new()
-        .with_decode_allow_trailing_bits(true)
-        .with_decode_padding_mode(padding);
-    GeneralPurpose::new(alphabet, config)
-}
+const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
+    .with_decode_allow_trailing_bits(true)
+    .with_decode_padding_mode(DecodePaddingMode::Indifferent);
+const STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIENT);
+const URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT);
 
-const STANDARD: GeneralPurpose = engine(&alphabet::STANDARD, DecodePaddingMode::RequireCanonical);
-const STANDARD_BARE: GeneralPurpose = engine(&alphabet::STANDARD, DecodePaddingMode::RequireNone);
-const URL: GeneralPurpose = engine(&alphabet::URL_SAFE, DecodePaddingMode::RequireCanonical);
-const URL_BARE: GeneralPurpose = engine(&alphabet::URL_SAFE, DecodePaddingMode::RequireNone);
+/// From this size on, an `f64` may be a rounded integer, which could name the wrong lease or revision.
+const INEXACT_FROM: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
 
 /// Converts a JSON value to an encoded message.
 ///
 /// # Errors
-/// The value does not match the message.
+/// The syntax is invalid, or the value does not match the message.
 pub fn to_message(value: &[u8], message: &Message) -> Result<Vec<u8>, JsonError> {
-    let mut reader = Reader { text: value, at: 0 };
-    let mut out = Vec::with_capacity(value.len());
-    reader.message(message, &mut out, DEPTH_MAX)?;
-    Ok(out)
+    let mut parser = serde_json::Deserializer::from_slice(value);
+    // `DEPTH_MAX` limits the recursion. The parser's own limit is lower, and counts arrays too.
+    parser.disable_recursion_limit();
+    let visitor = MessageVisitor {
+        message,
+        depth: 1,
+        out: Vec::with_capacity(value.len()),
+    };
+    parser
+        .deserialize_map(visitor)
+        .and_then(|encoded| parser.end().map(|()| encoded))
+        .map_err(|error| JsonError::Invalid(error.to_string()))
 }
 
-/// A JSON token.
-struct Token<'a> {
-    at: usize,
-    raw: &'a [u8],
-    what: TokenKind,
+/// Encodes an object.
+struct MessageVisitor<'a> {
+    message: &'a Message,
+    /// Number of open messages, including this one.
+    depth: usize,
+    out: Vec<u8>,
 }
 
-enum TokenKind {
-    Null,
-    Bool(bool),
-    Number,
-    Text(String),
-    OpenObject,
-    CloseObject,
-    OpenArray,
-    CloseArray,
-}
+impl<'de> Visitor<'de> for MessageVisitor<'_> {
+    type Value = Vec<u8>;
 
-impl Token<'_> {
-    fn raw(&self) -> String {
-        String::from_utf8_lossy(self.raw).into_owned()
-    }
-}
-
-struct Reader<'a> {
-    text: &'a [u8],
-    at: usize,
-}
-
-impl<'a> Reader<'a> {
-    /// Formats the line and column of an offset, both counted from 1.
-    fn position(&self, at: usize) -> String {
-        let before = self.text.get(..at).unwrap_or_default();
-        let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-        let start = before.iter().rposition(|byte| *byte == b'\n');
-        let row = before.get(start.map_or(0, |start| start + 1)..);
-        let row = String::from_utf8_lossy(row.unwrap_or_default());
-        format!("(line {line}:{})", row.chars().count() + 1)
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON object")
     }
 
-    fn broken(&self, at: usize, what: &str) -> JsonError {
-        JsonError::Invalid(format!("proto: {}: {what}", self.position(at)))
-    }
-
-    fn syntax(&self, at: usize, what: &str) -> JsonError {
-        JsonError::Invalid(format!("proto: syntax error {}: {what}", self.position(at)))
-    }
-
-    fn unexpected(&self, token: &Token<'_>) -> JsonError {
-        self.syntax(token.at, &format!("unexpected token {}", token.raw()))
-    }
-
-    /// Returns the next byte without consuming it.
-    fn peek(&mut self) -> Option<u8> {
-        loop {
-            let byte = *self.text.get(self.at)?;
-            if !matches!(byte, b' ' | b'\t' | b'\r' | b'\n' | b',' | b':') {
-                return Some(byte);
-            }
-            self.at += 1;
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Vec<u8>, A::Error> {
+        if self.depth > DEPTH_MAX {
+            return Err(Error::custom("exceeded max recursion depth"));
         }
+        let (mut out, mut numbers, mut oneofs) = (self.out, Vec::new(), Vec::new());
+        while let Some(name) = object.next_key::<String>()? {
+            let Some(field) = self.message.by_name(&name) else {
+                object.next_value::<IgnoredAny>()?;
+                continue;
+            };
+            if numbers.contains(&field.number) {
+                return Err(Error::duplicate_field(field.name));
+            }
+            numbers.push(field.number);
+            let length_before = out.len();
+            object.next_value_seed(FieldVisitor {
+                field,
+                is_element: false,
+                depth: self.depth,
+                out: &mut out,
+            })?;
+            if let Some(oneof) = field.oneof.filter(|_| out.len() > length_before) {
+                if oneofs.contains(&oneof) {
+                    return Err(Error::custom(format!("oneof {oneof} is already set")));
+                }
+                oneofs.push(oneof);
+            }
+        }
+        Ok(out)
+    }
+}
+
+/// Appends the value of a field to its message.
+struct FieldVisitor<'a> {
+    field: &'static Field,
+    /// Whether the value is in the array of a repeated field.
+    is_element: bool,
+    depth: usize,
+    out: &'a mut Vec<u8>,
+}
+
+impl FieldVisitor<'_> {
+    /// The type that the value must have; `None` if it must be an array.
+    fn kind(&self) -> Option<Kind> {
+        (self.is_element == self.field.repeated).then_some(self.field.kind)
     }
 
-    fn token(&mut self) -> Result<Token<'a>, JsonError> {
-        let end = || JsonError::Invalid("proto: unexpected EOF".to_owned());
-        let first = self.peek().ok_or_else(end)?;
-        let at = self.at;
-        let rest = self.text.get(at..).unwrap_or_default();
-        let (length, what) = match first {
-            b'{' => (1, TokenKind::OpenObject),
-            b'}' => (1, TokenKind::CloseObject),
-            b'[' => (1, TokenKind::OpenArray),
-            b']' => (1, TokenKind::CloseArray),
-            b'"' => {
-                let (length, text) = self.string(rest)?;
-                (length, TokenKind::Text(text))
+    fn integer<E: Error>(self, number: i128) -> Result<(), E> {
+        let fits = match self.kind() {
+            Some(Kind::Uint32) => u32::try_from(number).is_ok(),
+            Some(Kind::Uint64) => u64::try_from(number).is_ok(),
+            Some(Kind::Int64) => i64::try_from(number).is_ok(),
+            Some(Kind::Enum(_)) => i32::try_from(number).is_ok(),
+            _ => false,
+        };
+        if !fits {
+            return Err(invalid(self.field));
+        }
+        // Protobuf encodes a negative number as its two's complement in 64 bits.
+        self.varint(number as u64);
+        Ok(())
+    }
+
+    fn varint(self, number: u64) {
+        encode_varint(u64::from(self.field.number) << 3, self.out);
+        encode_varint(number, self.out);
+    }
+
+    fn bytes(self, bytes: &[u8]) {
+        encode_varint(u64::from(self.field.number) << 3 | 2, self.out);
+        encode_varint(bytes.len() as u64, self.out);
+        self.out.extend_from_slice(bytes);
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for FieldVisitor<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<(), D::Error> {
+        parser.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for FieldVisitor<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.field.kind.name())
+    }
+
+    /// `null` means that the field is not set.
+    fn visit_unit<E: Error>(self) -> Result<(), E> {
+        if self.is_element {
+            return Err(invalid(self.field));
+        }
+        Ok(())
+    }
+
+    fn visit_bool<E: Error>(self, value: bool) -> Result<(), E> {
+        let Some(Kind::Bool) = self.kind() else {
+            return Err(invalid(self.field));
+        };
+        self.varint(value.into());
+        Ok(())
+    }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<(), E> {
+        self.integer(number.into())
+    }
+
+    fn visit_i64<E: Error>(self, number: i64) -> Result<(), E> {
+        self.integer(number.into())
+    }
+
+    fn visit_f64<E: Error>(self, number: f64) -> Result<(), E> {
+        if number.fract() != 0.0 || number.abs() >= INEXACT_FROM {
+            return Err(invalid(self.field));
+        }
+        self.integer(number as i128)
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<(), E> {
+        let field = self.field;
+        match self.kind() {
+            Some(Kind::String) => self.bytes(text.as_bytes()),
+            Some(Kind::Bytes) => self.bytes(&from_base64(text).ok_or_else(|| invalid::<E>(field))?),
+            // Unknown enum names are ignored, like unknown fields.
+            Some(Kind::Enum(kind)) => {
+                if let Some((_, number)) = kind.values.iter().find(|(name, _)| *name == text) {
+                    return self.integer((*number).into());
+                }
             }
+            // Integers may be in quotes.
             _ => {
-                let word =
-                    |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'+' | b'.');
-                let length = rest.iter().take_while(|byte| word(byte)).count();
-                let what = match rest.get(..length).unwrap_or_default() {
-                    b"null" => TokenKind::Null,
-                    b"true" => TokenKind::Bool(true),
-                    b"false" => TokenKind::Bool(false),
-                    b"" => return Err(end()),
-                    _ => TokenKind::Number,
-                };
-                (length, what)
+                let number = text.parse::<serde_json::Number>();
+                let written = number.and_then(|number| number.deserialize_any(self));
+                return written.map_err(|_| invalid(field));
             }
+        }
+        Ok(())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<(), A::Error> {
+        if self.kind().is_some() {
+            return Err(invalid(self.field));
+        }
+        while let Some(()) = array.next_element_seed(FieldVisitor {
+            is_element: true,
+            out: &mut *self.out,
+            ..self
+        })? {}
+        Ok(())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, object: A) -> Result<(), A::Error> {
+        let Some(Kind::Message(message)) = self.kind() else {
+            return Err(invalid(self.field));
         };
-        self.at += length;
-        let raw = rest.get(..length).unwrap_or_default();
-        Ok(Token { at, raw, what })
-    }
-
-    /// Parses a string; returns its length including the quotes, and its content.
-    fn string(&self, rest: &[u8]) -> Result<(usize, String), JsonError> {
-        let end = || JsonError::Invalid("proto: unexpected EOF".to_owned());
-        let mut inner = rest.get(1..).unwrap_or_default();
-        let mut text = Vec::new();
-        loop {
-            let plain = inner.iter().position(|byte| matches!(byte, b'"' | b'\\'));
-            let (piece, more) = inner
-                .split_at_checked(plain.ok_or_else(end)?)
-                .ok_or_else(end)?;
-            text.extend_from_slice(piece);
-            inner = match more {
-                [b'"', more @ ..] => {
-                    let length = rest.len() - more.len();
-                    let text = String::from_utf8(text)
-                        .map_err(|_| self.syntax(self.at, "invalid UTF-8 in string"))?;
-                    return Ok((length, text));
-                }
-                [b'\\', b'u', more @ ..] => {
-                    let (c, more) = self.escaped(more)?;
-                    text.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
-                    more
-                }
-                [b'\\', byte, more @ ..] => {
-                    text.push(match byte {
-                        b'b' => 8,
-                        b'f' => 12,
-                        b'n' => b'\n',
-                        b'r' => b'\r',
-                        b't' => b'\t',
-                        byte => *byte,
-                    });
-                    more
-                }
-                _ => return Err(end()),
-            };
-        }
-    }
-
-    /// Parses a Unicode escape. A surrogate pair consists of two of them.
-    fn escaped<'b>(&self, digits: &'b [u8]) -> Result<(char, &'b [u8]), JsonError> {
-        let unit = |digits: &'b [u8]| -> Option<(u32, &'b [u8])> {
-            let (digits, more) = digits.split_at_checked(4)?;
-            let digits = std::str::from_utf8(digits).ok()?;
-            Some((u32::from_str_radix(digits, 16).ok()?, more))
+        let visitor = MessageVisitor {
+            message,
+            depth: self.depth + 1,
+            out: Vec::new(),
         };
-        let end = || JsonError::Invalid("proto: unexpected EOF".to_owned());
-        let (first, more) = unit(digits).ok_or_else(end)?;
-        if let Some(c) = char::from_u32(first) {
-            return Ok((c, more));
-        }
-        if more.len() < 6 {
-            return Err(end());
-        }
-        let pair = more.strip_prefix(b"\\u").and_then(unit);
-        let low = pair.filter(|(low, _)| first < 0xdc00 && (0xdc00..0xe000).contains(low));
-        let joined = low.and_then(|(low, more)| {
-            let c = char::from_u32(0x1_0000 + ((first - 0xd800) << 10) + (low - 0xdc00))?;
-            Some((c, more))
-        });
-        joined.ok_or_else(|| {
-            let shown = String::from_utf8_lossy(more.get(..6).unwrap_or_default());
-            self.syntax(self.at, &format!("invalid escape code {shown:?} in string"))
-        })
-    }
-
-    /// Skips a value.
-    fn skip(&mut self) -> Result<(), JsonError> {
-        let mut open = 0_usize;
-        loop {
-            match self.token()?.what {
-                TokenKind::OpenObject | TokenKind::OpenArray => open += 1,
-                TokenKind::CloseObject | TokenKind::CloseArray => open = open.saturating_sub(1),
-                _ => {}
-            }
-            if open == 0 {
-                return Ok(());
-            }
-        }
-    }
-
-    fn message(
-        &mut self,
-        message: &Message,
-        out: &mut Vec<u8>,
-        depth: usize,
-    ) -> Result<(), JsonError> {
-        let Some(depth) = depth.checked_sub(1) else {
-            let text = "proto: exceeded max recursion depth";
-            return Err(JsonError::Invalid(text.to_owned()));
-        };
-        let token = self.token()?;
-        if !matches!(token.what, TokenKind::OpenObject) {
-            return Err(self.unexpected(&token));
-        }
-        let mut seen: Vec<&Field> = Vec::new();
-        let mut set: Vec<&str> = Vec::new();
-        loop {
-            let token = self.token()?;
-            let name = match &token.what {
-                TokenKind::CloseObject => return Ok(()),
-                TokenKind::Text(name) => name,
-                _ => return Err(self.unexpected(&token)),
-            };
-            let Some(field) = message.by_name(name) else {
-                self.skip()?;
-                continue;
-            };
-            if seen.iter().any(|seen| seen.number == field.number) {
-                return Err(self.broken(token.at, &format!("duplicate field {}", token.raw())));
-            }
-            seen.push(field);
-            if self.peek() == Some(b'n') {
-                // `null` means that the field is not set.
-                self.token()?;
-                continue;
-            }
-            if field.repeated {
-                self.list(field, out, depth)?;
-                continue;
-            }
-            if let Some(oneof) = field.oneof {
-                if set.contains(&oneof) {
-                    let text = format!(
-                        "error parsing {}, oneof {oneof} is already set",
-                        token.raw()
-                    );
-                    return Err(self.broken(token.at, &text));
-                }
-                set.push(oneof);
-            }
-            self.single(field, out, depth)?;
-        }
-    }
-
-    fn list(&mut self, field: &Field, out: &mut Vec<u8>, depth: usize) -> Result<(), JsonError> {
-        let token = self.token()?;
-        if !matches!(token.what, TokenKind::OpenArray) {
-            return Err(self.unexpected(&token));
-        }
-        loop {
-            if self.peek() == Some(b']') {
-                self.token()?;
-                return Ok(());
-            }
-            self.single(field, out, depth)?;
-        }
-    }
-
-    fn single(&mut self, field: &Field, out: &mut Vec<u8>, depth: usize) -> Result<(), JsonError> {
-        if let Kind::Message(message) = field.kind {
-            let mut inner = Vec::new();
-            self.message(message, &mut inner, depth)?;
-            bytes(out, field, &inner);
-            return Ok(());
-        }
-        let token = self.token()?;
-        let done = scalar(field, &token, out);
-        done.ok_or_else(|| {
-            let (kind, name, raw) = (field.kind.name(), field.camel, token.raw());
-            let text = format!("invalid value for {kind} field {name}: {raw}");
-            self.broken(token.at, &text)
-        })
+        self.bytes(&visitor.visit_map(object)?);
+        Ok(())
     }
 }
 
-/// Encodes a scalar value; returns `None` if it does not match the field.
-fn scalar(field: &Field, token: &Token<'_>, out: &mut Vec<u8>) -> Option<()> {
-    match (field.kind, &token.what) {
-        (Kind::Bool, TokenKind::Bool(yes)) => varint(out, field, u64::from(*yes)),
-        (Kind::Uint32, _) => varint(out, field, integer(token)?.parse::<u32>().ok()?.into()),
-        (Kind::Uint64, _) => varint(out, field, integer(token)?.parse().ok()?),
-        (Kind::Int64, _) => {
-            let number: i64 = integer(token)?.parse().ok()?;
-            varint(out, field, number.cast_unsigned());
-        }
-        (Kind::String, TokenKind::Text(text)) => bytes(out, field, text.as_bytes()),
-        (Kind::Bytes, TokenKind::Text(text)) => bytes(out, field, &from_base64(text)?),
-        // Unknown enum names are ignored, like unknown fields.
-        (Kind::Enum(kind), TokenKind::Text(name)) => {
-            if let Some(number) = by_name(kind, name) {
-                varint(out, field, i64::from(number).cast_unsigned());
-            }
-        }
-        (Kind::Enum(_), TokenKind::Number) => {
-            let number: i32 = integer(token)?.parse().ok()?;
-            varint(out, field, i64::from(number).cast_unsigned());
-        }
-        _ => return None,
-    }
-    Some(())
-}
-
-fn by_name(kind: &Enum, name: &str) -> Option<i32> {
-    let found = kind.values.iter().find(|(known, _)| *known == name);
-    found.map(|(_, number)| *number)
-}
-
-/// Returns the digits of an integer, which may be in quotes.
-fn integer(token: &Token<'_>) -> Option<String> {
-    match &token.what {
-        TokenKind::Number => number::normalize_integer(std::str::from_utf8(token.raw).ok()?),
-        TokenKind::Text(text) => number::normalize_integer(text),
-        _ => None,
-    }
+fn invalid<E: Error>(field: &Field) -> E {
+    let repeated = if field.repeated { "repeated " } else { "" };
+    let (kind, name) = (field.kind.name(), field.name);
+    E::custom(format!("invalid value for {repeated}{kind} field {name}"))
 }
 
 /// Decodes standard or URL-safe base64, with or without padding. Line breaks are ignored.
 fn from_base64(text: &str) -> Option<Vec<u8>> {
-    let engine = match (text.contains(['-', '_']), text.len().is_multiple_of(4)) {
-        (false, true) => STANDARD,
-        (false, false) => STANDARD_BARE,
-        (true, true) => URL,
-        (true, false) => URL_BARE,
-    };
-    if text.contains(['\r', '\n']) {
-        return engine.decode(text.replace(['\r', '\n'], "")).ok();
-    }
-    engine.decode(text).ok()
-}
-
-fn varint(out: &mut Vec<u8>, field: &Field, number: u64) {
-    encode_varint(u64::from(field.number) << 3, out);
-    encode_varint(number, out);
-}
-
-fn bytes(out: &mut Vec<u8>, field: &Field, bytes: &[u8]) {
-    encode_varint(u64::from(field.number) << 3 | 2, out);
-    encode_varint(bytes.len() as u64, out);
-    out.extend_from_slice(bytes);
+    // The usual form takes one pass.
+    STANDARD.decode(text).ok().or_else(|| {
+        let text = text.replace(['\r', '\n'], "");
+        let decoded = STANDARD.decode(&text).or_else(|_| URL_SAFE.decode(&text));
+        decoded.ok()
+    })
 }

@@ -1,14 +1,12 @@
 //! The JSON gateway's rules: the gRPC method for each path, the conversion between JSON and protobuf messages, the
 //! HTTP status for each gRPC code, and WebSocket frames.
 //!
-//! Messages are converted with tables that are generated from the schema, not through Rust types. Parsing follows
-//! Go's `encoding/json` and `protojson`, so that clients get the same error messages. This crate does no I/O; the
-//! server does.
+//! Messages are converted with tables that are generated from the schema, not through Rust types. This crate does no
+//! I/O; the server does.
 
 mod decode;
 mod encode;
 mod metadata;
-mod number;
 mod routes;
 mod scan;
 mod schema;

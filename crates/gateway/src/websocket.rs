@@ -1,37 +1,27 @@
 //! The server side of WebSocket frames (RFC 6455).
 //!
-//! With `tungstenite`, a client that sends invalid UTF-8 would lose the gateway's error message: the crate ends the
-//! connection instead. The test `a_text_message_with_invalid_utf8_gets_the_gateways_error` shows that message.
+//! `tungstenite` parses and formats the headers. Its `WebSocket` is not used, because it allocates the announced length of a
+//! frame at once (`an_announced_length_takes_no_memory`), and cannot write after the end of the client's input
+//! (`a_watch_outlives_the_input_of_its_client_but_not_the_client`).
+
+use std::io::Cursor;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use sha1::{Digest as _, Sha1};
+pub use tungstenite::handshake::derive_accept_key;
+use tungstenite::protocol::frame::FrameHeader;
+use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
 
-/// The value that RFC 6455 appends to the client's key to compute the handshake response.
-const GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Length of a client's key, in bytes.
 const KEY_LEN: usize = 16;
 /// Maximum payload of a control frame, in bytes.
 const CONTROL_MAX: u64 = 125;
-
-/// Status codes for closing a connection.
-pub mod close {
-    /// The client violated the protocol.
-    pub const PROTOCOL: u16 = 1002;
-    /// A message exceeds the size limit.
-    pub const TOO_BIG: u16 = 1009;
-}
 
 /// Whether a client's key is valid.
 pub fn is_key(key: &str) -> bool {
     STANDARD
         .decode(key)
         .is_ok_and(|bytes| bytes.len() == KEY_LEN)
-}
-
-/// Returns the `Sec-WebSocket-Accept` value for a client's key.
-pub fn accept_key(key: &str) -> String {
-    STANDARD.encode(Sha1::new().chain_update(key).chain_update(GUID).finalize())
 }
 
 /// An event from a client.
@@ -62,8 +52,8 @@ impl FrameError {
     /// Returns the status code for closing the connection.
     pub fn reason(self) -> u16 {
         match self {
-            FrameError::Protocol => close::PROTOCOL,
-            FrameError::TooLarge => close::TOO_BIG,
+            FrameError::Protocol => CloseCode::Protocol.into(),
+            FrameError::TooLarge => CloseCode::Size.into(),
         }
     }
 }
@@ -76,24 +66,6 @@ pub struct FrameDecoder {
     begun: Option<Vec<u8>>,
     limit: usize,
 }
-
-/// The header of a frame.
-struct Header {
-    last: bool,
-    kind: u8,
-    mask: [u8; 4],
-    start: usize,
-    length: u64,
-}
-
-const CONTINUED: u8 = 0;
-const TEXT: u8 = 1;
-const BINARY: u8 = 2;
-const CLOSE: u8 = 8;
-const PING: u8 = 9;
-const PONG: u8 = 10;
-/// The bit that marks the last frame of a message.
-const LAST: u8 = 0x80;
 
 impl FrameDecoder {
     /// Creates a decoder with a size limit for a message.
@@ -115,120 +87,87 @@ impl FrameDecoder {
     /// # Errors
     /// The client sent an invalid or too large frame.
     pub fn next_event(&mut self) -> Result<Option<Event>, FrameError> {
-        loop {
-            let Some(header) = self.header()? else {
-                return Ok(None);
-            };
-            let room = self.limit - self.begun.as_ref().map_or(0, Vec::len).min(self.limit);
-            let length = usize::try_from(header.length).map_err(|_| FrameError::TooLarge)?;
-            if header.kind < CLOSE && length > room {
-                return Err(FrameError::TooLarge);
-            }
-            let end = header.start + length;
-            if self.arrived.len() < end {
-                return Ok(None);
-            }
-            let rest = self.arrived.split_off(end);
-            let mut payload = std::mem::replace(&mut self.arrived, rest);
-            payload.drain(..header.start);
-            for (byte, mask) in payload.iter_mut().zip(header.mask.iter().cycle()) {
-                *byte ^= mask;
-            }
-            match header.kind {
-                TEXT | BINARY if self.begun.is_none() => self.begun = Some(payload),
-                CONTINUED => match &mut self.begun {
-                    Some(begun) => begun.append(&mut payload),
-                    None => return Err(FrameError::Protocol),
-                },
-                CLOSE => {
-                    let reason = match payload.as_slice() {
-                        [] => None,
-                        [a, b, ..] => Some(u16::from_be_bytes([*a, *b])),
-                        [_] => return Err(FrameError::Protocol),
-                    };
+        while let Some((header, mut payload)) = self.next_frame()? {
+            match (header.opcode, &mut self.begun) {
+                (OpCode::Data(Data::Text | Data::Binary), None) => self.begun = Some(payload),
+                (OpCode::Data(Data::Continue), Some(begun)) => begun.append(&mut payload),
+                (OpCode::Control(Control::Close), _) if payload.len() != 1 => {
+                    let reason = payload.first_chunk().copied().map(u16::from_be_bytes);
                     return Ok(Some(Event::Close(reason)));
                 }
-                PING => return Ok(Some(Event::Ping(payload))),
-                PONG => return Ok(Some(Event::Pong)),
+                (OpCode::Control(Control::Ping), _) => return Ok(Some(Event::Ping(payload))),
+                (OpCode::Control(Control::Pong), _) => return Ok(Some(Event::Pong)),
                 _ => return Err(FrameError::Protocol),
             }
-            if header.last
-                && let Some(message) = self.begun.take()
-            {
-                return Ok(Some(Event::Message(message)));
+            if header.is_final {
+                return Ok(self.begun.take().map(Event::Message));
             }
         }
+        Ok(None)
     }
 
-    fn header(&self) -> Result<Option<Header>, FrameError> {
-        let [first, second, rest @ ..] = self.arrived.as_slice() else {
+    /// Returns the next complete frame, with its payload unmasked.
+    fn next_frame(&mut self) -> Result<Option<(FrameHeader, Vec<u8>)>, FrameError> {
+        let mut cursor = Cursor::new(&self.arrived);
+        let parsed = FrameHeader::parse(&mut cursor).map_err(|_| FrameError::Protocol)?;
+        let Some((header, length)) = parsed else {
             return Ok(None);
         };
-        let (last, kind) = (first & 0x80 != 0, first & 0x0f);
-        // Reserved bits are invalid because no extension was negotiated, and clients must mask their frames.
-        if first & 0x70 != 0 || second & 0x80 == 0 {
+        let mask = header.mask.ok_or(FrameError::Protocol)?;
+        let is_control = matches!(header.opcode, OpCode::Control(_));
+        // The reserved bits belong to extensions, and none was negotiated.
+        let is_extended = header.rsv1 || header.rsv2 || header.rsv3;
+        if is_extended || (is_control && (!header.is_final || length > CONTROL_MAX)) {
             return Err(FrameError::Protocol);
         }
-        let (length, rest) = match (second & 0x7f, rest) {
-            (126, [a, b, rest @ ..]) => (u64::from(u16::from_be_bytes([*a, *b])), rest),
-            (127, [a, b, c, d, e, f, g, h, rest @ ..]) => {
-                (u64::from_be_bytes([*a, *b, *c, *d, *e, *f, *g, *h]), rest)
-            }
-            (126 | 127, _) => return Ok(None),
-            (length, rest) => (u64::from(length), rest),
-        };
-        if kind >= CLOSE && (!last || length > CONTROL_MAX) {
-            return Err(FrameError::Protocol);
+        let length = usize::try_from(length).map_err(|_| FrameError::TooLarge)?;
+        if !is_control && length > self.limit - self.begun.as_ref().map_or(0, Vec::len) {
+            return Err(FrameError::TooLarge);
         }
-        let [a, b, c, d, rest @ ..] = rest else {
+        let start = cursor.position() as usize;
+        if self.arrived.len() - start < length {
             return Ok(None);
-        };
-        Ok(Some(Header {
-            last,
-            kind,
-            mask: [*a, *b, *c, *d],
-            start: self.arrived.len() - rest.len(),
-            length,
-        }))
+        }
+        let rest = self.arrived.split_off(start + length);
+        let mut payload = std::mem::replace(&mut self.arrived, rest);
+        payload.drain(..start);
+        for (byte, mask) in payload.iter_mut().zip(mask.iter().cycle()) {
+            *byte ^= mask;
+        }
+        Ok(Some((header, payload)))
     }
 }
 
-/// Encodes a frame whose first byte is `first`.
-fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
-    let mut frame = Vec::with_capacity(10 + payload.len());
-    frame.push(first);
-    match (u8::try_from(payload.len()), u16::try_from(payload.len())) {
-        (Ok(length @ ..126), _) => frame.push(length),
-        (_, Ok(length)) => {
-            frame.push(126);
-            frame.extend_from_slice(&length.to_be_bytes());
-        }
-        _ => {
-            frame.push(127);
-            frame.extend_from_slice(&(payload.len() as u64).to_be_bytes());
-        }
-    }
+fn frame(opcode: OpCode, is_final: bool, payload: &[u8]) -> Vec<u8> {
+    let header = FrameHeader {
+        is_final,
+        opcode,
+        ..FrameHeader::default()
+    };
+    let length = payload.len() as u64;
+    let mut frame = Vec::with_capacity(header.len(length) + payload.len());
+    // Writing to a vector cannot fail.
+    let _written = header.format(length, &mut frame);
     frame.extend_from_slice(payload);
     frame
 }
 
 /// Encodes a part of a text message. A whole message is its first and its last part.
 pub fn text_fragment(payload: &[u8], is_first: bool, is_last: bool) -> Vec<u8> {
-    let kind = if is_first { TEXT } else { CONTINUED };
-    frame(if is_last { LAST | kind } else { kind }, payload)
+    let kind = if is_first { Data::Text } else { Data::Continue };
+    frame(OpCode::Data(kind), is_last, payload)
 }
 
 /// Encodes the response to a ping.
 pub fn pong_frame(payload: &[u8]) -> Vec<u8> {
-    frame(LAST | PONG, payload)
+    frame(OpCode::Control(Control::Pong), true, payload)
 }
 
 /// Encodes a close frame with an optional status code.
 pub fn close_frame(reason: Option<u16>) -> Vec<u8> {
-    match reason {
-        Some(reason) => frame(LAST | CLOSE, &reason.to_be_bytes()),
-        None => frame(LAST | CLOSE, &[]),
-    }
+    let code = reason.map(u16::to_be_bytes);
+    let payload = code.as_slice().as_flattened();
+    frame(OpCode::Control(Control::Close), true, payload)
 }
 
 #[cfg(test)]
@@ -335,24 +274,18 @@ mod tests {
     }
 
     #[test]
+    fn an_announced_length_takes_no_memory() {
+        let mut frames = FrameDecoder::new(100_000);
+        frames.push(&sent(0x81, &[0; 100_000])[..20]);
+        assert_eq!(frames.next_event(), Ok(None));
+        assert!(frames.arrived.capacity() < 1000);
+    }
+
+    #[test]
     fn outgoing_frames_have_a_length_prefix() {
         assert_eq!(text_fragment(b"ab", true, true), [0x81, 2, b'a', b'b']);
-        assert_eq!(
-            text_fragment(&[0; 126], true, true).get(..4),
-            Some(&[0x81, 126, 0, 126][..])
-        );
-        let long = text_fragment(&[0; 65536], true, true);
-        assert_eq!(
-            long.get(..10),
-            Some(&[0x81, 127, 0, 0, 0, 0, 0, 1, 0, 0][..])
-        );
         assert_eq!(pong_frame(b"x"), [0x8a, 1, b'x']);
         assert_eq!(close_frame(Some(1000)), [0x88, 2, 3, 232]);
-        // The example in RFC 6455.
-        assert_eq!(
-            accept_key("dGhlIHNhbXBsZSBub25jZQ=="),
-            "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
-        );
         assert!(is_key("dGhlIHNhbXBsZSBub25jZQ==") && !is_key("dGhlIHNhbXBsZQ==") && !is_key(""));
     }
 }

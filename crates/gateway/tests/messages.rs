@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ferrite_gateway::websocket::FrameDecoder;
 use ferrite_gateway::{
-    JsonEncoder, JsonError, JsonTarget, PATHS, Route, ValueDecoder, find, to_json, to_message,
+    JsonEncoder, JsonTarget, PATHS, Route, ValueDecoder, find, to_json, to_message,
 };
 use ferrite_proto::etcdserverpb as pb;
 use ferrite_proto::mvccpb::KeyValue;
@@ -56,6 +56,9 @@ fn fields_are_parsed_by_both_names_and_in_every_json_form() {
     let request: pb::MemberRemoveRequest =
         read("cluster/member/remove", r#"{"ID":18446744073709551615}"#).expect("a request");
     assert_eq!(request.id, u64::MAX);
+    let request: pb::LeaseGrantRequest =
+        read("lease/grant", r#"{"ID":9007199254740991.0,"TTL":"6e1"}"#).expect("a request");
+    assert_eq!((request.id, request.ttl), ((1 << 53) - 1, 60));
     let request: pb::WatchRequest = read(
         "watch",
         r#"{"createRequest":{"key":"YQ==","filters":["NODELETE",0,"NOBODY"],"prevKv":true}}"#,
@@ -68,7 +71,7 @@ fn fields_are_parsed_by_both_names_and_in_every_json_form() {
     // A field of a `oneof` is set even if its value is zero.
     let request: pb::TxnRequest = read(
         "kv/txn",
-        r#"{"compare":[{"version":0}],"success":[{"request_txn":{}}]}"#,
+        r#"{"compare":[{"version":0,"lease":null}],"success":[{"request_txn":{}}]}"#,
     )
     .expect("a request");
     let target = request.compare[0].target_union.clone();
@@ -80,67 +83,56 @@ fn fields_are_parsed_by_both_names_and_in_every_json_form() {
 }
 
 #[test]
-fn type_mismatches_get_protobufs_error_messages() {
-    for (path, json, wanted) in [
-        (
-            "kv/range",
-            "1",
-            "proto: syntax error (line 1:1): unexpected token 1",
-        ),
-        (
-            "kv/range",
-            "\"x\"",
-            "proto: syntax error (line 1:1): unexpected token \"x\"",
-        ),
-        (
-            "kv/range",
-            "{\n\n  \"limit\": \"1 \"}",
-            "proto: (line 3:12): invalid value for int64 field limit: \"1 \"",
-        ),
-        (
-            "kv/range",
-            "{\"sort_order\": {}}",
-            "proto: (line 1:16): invalid value for enum field sortOrder: {",
-        ),
-        (
-            "kv/range",
-            "{\"sort_order\": 1.5}",
-            "proto: (line 1:16): invalid value for enum field sortOrder: 1.5",
-        ),
-        (
-            "cluster/member/remove",
-            "{\"ID\":-1}",
-            "proto: (line 1:7): invalid value for uint64 field ID: -1",
-        ),
-        (
-            "cluster/member/add",
-            "{\"peerURLs\":[1]}",
-            "proto: (line 1:14): invalid value for string field peerURLs: 1",
-        ),
+fn an_error_names_its_cause_and_position() {
+    let refused = |path, json: &[u8]| {
+        let error = to_message(json, route(path).method.input).expect_err("invalid");
+        error.to_string()
+    };
+    assert_eq!(
+        refused("kv/range", b"{\n\n  \"limit\": \"1 \"}"),
+        "invalid value for int64 field limit at line 3 column 15"
+    );
+    for (path, json, cause) in [
+        ("kv/range", r#"{"key":"YQ==",}"#, "trailing comma"),
+        ("kv/range", r#"{"key":"YQ"#, "EOF"),
+        ("kv/range", r#"{"key":"_/8="}"#, "bytes field key"),
+        ("kv/range", r#"{"key":["YQ=="]}"#, "bytes field key"),
+        ("kv/range", r#"{"keys_only":"true"}"#, "bool field"),
+        ("kv/range", r#"{"sort_order":{}}"#, "enum field"),
+        ("kv/range", r#"{"sort_order":1.5}"#, "enum field"),
+        ("kv/range", r#"{"sort_order":2147483648}"#, "enum field"),
+        ("kv/range", r#"{"rangeEnd":"","range_end":""}"#, "duplicate"),
+        ("lease/revoke", r#"{"ID":9223372036854775808}"#, "int64"),
+        ("lease/revoke", r#"{"ID":-9223372036854775809}"#, "int64"),
+        ("lease/revoke", r#"{"ID":9007199254740993.0}"#, "int64"),
+        ("cluster/member/remove", r#"{"ID":-1}"#, "uint64"),
+        ("cluster/member/add", r#"{"peerURLs":[1]}"#, "string"),
+        ("cluster/member/add", r#"{"peerURLs":"a"}"#, "repeated"),
+        ("kv/txn", r#"{"success":[null]}"#, "repeated message"),
+        ("kv/txn", r#"{"success":[[]]}"#, "repeated message"),
         (
             "kv/txn",
-            "{\"success\":[null]}",
-            "proto: syntax error (line 1:13): unexpected token null",
+            r#"{"compare":[{"version":0,"lease":0}]}"#,
+            "oneof",
         ),
-        (
-            "auth/user/get",
-            "{\"ä\":1,\"name\":\"\\ud800\\u0041\"}",
-            "proto: syntax error (line 1:15): invalid escape code \"\\\\u0041\" in string",
-        ),
+        ("auth/user/get", r#"{"name":"\ud800\u0041"}"#, "surrogate"),
     ] {
-        let found = read::<pb::RangeRequest>(path, json);
-        assert_eq!(found.unwrap_err(), wanted, "{json}");
+        let error = refused(path, json.as_bytes());
+        assert!(error.contains(cause), "{json}: {error}");
     }
-    let broken = to_message(b"{\"name\":\"\xff\"}", route("auth/user/get").method.input);
-    let wanted = "proto: syntax error (line 1:9): invalid UTF-8 in string";
-    assert_eq!(broken, Err(JsonError::Invalid(wanted.to_owned())));
-    let deep = format!(
-        "{}{{}}{}",
-        "{\"success\":[{\"request_txn\":".repeat(60),
-        "}]}".repeat(60)
-    );
-    let found = read::<pb::TxnRequest>("kv/txn", &deep);
-    assert_eq!(found.unwrap_err(), "proto: exceeded max recursion depth");
+    assert!(refused("auth/user/get", b"{\"name\":\"\xff\"}").contains("unicode"));
+}
+
+#[test]
+fn messages_may_be_nested_100_deep() {
+    let nested = |innermost: &str| {
+        let (open, close) = (r#"{"success":[{"request_txn":"#, "}]}");
+        let json = [&open.repeat(49), innermost, &close.repeat(49)].concat();
+        to_message(json.as_bytes(), route("kv/txn").method.input)
+    };
+    assert!(nested(r#"{"success":[{}]}"#).is_ok());
+    let error = nested(r#"{"success":[{"request_txn":{}}]}"#).expect_err("101 messages");
+    assert!(error.to_string().contains("recursion depth"), "{error}");
 }
 
 #[test]

@@ -67,12 +67,12 @@ impl JsonInput {
     /// Returns the first value; `None` if the input is empty.
     ///
     /// # Errors
-    /// Fails if the input is not valid JSON, exceeds the limit or the budget, or is cut off.
+    /// Fails if the input is no JSON object, exceeds the limit or the budget, or is cut off.
     pub async fn first_value(
         &mut self,
         limit: usize,
         budget: &CallBudget,
-    ) -> Result<Option<Vec<u8>>, InputError> {
+    ) -> Result<Option<Bytes>, InputError> {
         let (mut values, mut reservations) = (ValueDecoder::new(limit), Vec::new());
         let (began, mut received) = (std::time::Instant::now(), 0);
         let mut arrival = budget.memory().map(|it| it.arrival());

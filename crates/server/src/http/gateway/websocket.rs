@@ -14,7 +14,8 @@ use ::http::header::{
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use bytes::Bytes;
 use ferrite_gateway::websocket::{
-    Event, FrameDecoder, FrameError, accept_key, close_frame, is_key, pong_frame, text_fragment,
+    Event, FrameDecoder, FrameError, close_frame, derive_accept_key, is_key, pong_frame,
+    text_fragment,
 };
 use ferrite_net::half_close;
 use http_body::Body as _;
@@ -82,7 +83,8 @@ pub fn handshake(
     if !header_contains(headers, SEC_WEBSOCKET_VERSION, "13") {
         return refused(StatusCode::BAD_REQUEST);
     }
-    let Some(accepted) = key.and_then(|key| HeaderValue::try_from(accept_key(key)).ok()) else {
+    let accepted = key.map(|key| derive_accept_key(key.as_bytes()));
+    let Some(accepted) = accepted.and_then(|key| HeaderValue::try_from(key).ok()) else {
         return refused(StatusCode::BAD_REQUEST);
     };
     let protocol = headers.get(SEC_WEBSOCKET_PROTOCOL);

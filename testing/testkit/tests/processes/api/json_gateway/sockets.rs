@@ -251,8 +251,7 @@ async fn a_text_message_with_invalid_utf8_gets_the_gateways_error() {
     let cluster = one(ServerKind::Ferrite, &[]).await;
     let (mut socket, _) = Socket::open(cluster.member(0).endpoint(), "/v3/kv/range", "").await;
     socket.say(TEXT, b"{\"key\":\"\xff\"}").await;
-    assert_eq!(
-        socket.json().await["message"],
-        "proto: syntax error (line 1:8): invalid UTF-8 in string"
-    );
+    let error = socket.json().await;
+    let message = error["message"].as_str().expect("a message");
+    assert!(message.starts_with("invalid unicode"), "{error}");
 }

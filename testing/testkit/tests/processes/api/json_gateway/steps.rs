@@ -111,6 +111,8 @@ struct Step {
     path: &'static str,
     headers: &'static str,
     body: &'static str,
+    /// The wording of the error is the parser's, so only its code is compared.
+    is_unparsable: bool,
 }
 
 const fn step(path: &'static str, body: &'static str) -> Step {
@@ -119,6 +121,14 @@ const fn step(path: &'static str, body: &'static str) -> Step {
         path,
         headers: "",
         body,
+        is_unparsable: false,
+    }
+}
+
+const fn unparsable(path: &'static str, body: &'static str) -> Step {
+    Step {
+        is_unparsable: true,
+        ..step(path, body)
     }
 }
 
@@ -236,25 +246,25 @@ const STEPS: &[Step] = &[
     step("/v3/kv/compaction", r#"{"revision":"400"}"#),
     step("/v3/kv/range", r#"{"key":"YQ==","revision":"3"}"#),
     // Requests that cannot be parsed.
-    step("/v3/kv/range", "x"),
-    step("/v3/kv/range", "{"),
-    step("/v3/kv/range", "{\"key\""),
-    step("/v3/kv/range", "{\"key\":\"YQ==\",}"),
-    step("/v3/kv/range", "[]"),
-    step("/v3/kv/range", "null"),
-    step("/v3/kv/range", "{\n \"key\": 1}"),
-    step("/v3/kv/range", r#"{"key":"!"}"#),
-    step("/v3/kv/range", r#"{"range_end":true}"#),
-    step("/v3/kv/range", r#"{"limit":1.5}"#),
-    step("/v3/kv/range", r#"{"limit":"9223372036854775808"}"#),
-    step("/v3/kv/range", r#"{"keys_only":"true"}"#),
-    step("/v3/kv/range", r#"{"key":"YQ==","key":"Yg=="}"#),
-    step("/v3/kv/txn", r#"{"success":{}}"#),
-    step(
+    unparsable("/v3/kv/range", "x"),
+    unparsable("/v3/kv/range", "{"),
+    unparsable("/v3/kv/range", "{\"key\""),
+    unparsable("/v3/kv/range", "{\"key\":\"YQ==\",}"),
+    unparsable("/v3/kv/range", "[]"),
+    unparsable("/v3/kv/range", "null"),
+    unparsable("/v3/kv/range", "{\n \"key\": 1}"),
+    unparsable("/v3/kv/range", r#"{"key":"!"}"#),
+    unparsable("/v3/kv/range", r#"{"range_end":true}"#),
+    unparsable("/v3/kv/range", r#"{"limit":1.5}"#),
+    unparsable("/v3/kv/range", r#"{"limit":"9223372036854775808"}"#),
+    unparsable("/v3/kv/range", r#"{"keys_only":"true"}"#),
+    unparsable("/v3/kv/range", r#"{"key":"YQ==","key":"Yg=="}"#),
+    unparsable("/v3/kv/txn", r#"{"success":{}}"#),
+    unparsable(
         "/v3/kv/txn",
         r#"{"success":[{"request_put":{},"requestRange":{}}]}"#,
     ),
-    step("/v3/auth/user/get", "{\"name\":\"\\ud800\"}"),
+    unparsable("/v3/auth/user/get", "{\"name\":\"\\ud800\"}"),
     // GW-09: unknown enum values are ignored, and base64 needs no padding.
     step(
         "/v3/kv/range",
@@ -465,6 +475,9 @@ pub async fn taken(endpoint: &str) -> Vec<Told> {
         );
         let status = answer.status.trim_start_matches("HTTP/1.1 ").to_owned();
         let mut body = masked(&answer.body);
+        if step.is_unparsable {
+            body = json(&answer.body)["code"].to_string();
+        }
         if step.path.ends_with("/member/add") {
             // The list of all members follows, sorted by IDs that differ in each run.
             body.truncate(body.find(",\"members\"").unwrap_or(body.len()));
