@@ -3,18 +3,20 @@
 
 x-etcd: &etcd
   image: ${FERRITE_IMAGE:-ferrite-etcd:latest}
-  build:
-    context: .
-    args:
-      BUILDER: ${FERRITE_BUILDER:-rust:1.100-bookworm}
-      BASE: ${FERRITE_BASE:-debian:bookworm-slim}
-      BINARIES: ${FERRITE_BINARIES:-source}
   restart: "no"
   user: "65532:65532"
 
 services:
   etcd-00:
     <<: *etcd
+    # Only this service builds the image of all services, because parallel builds of one tag can fail with "already exists".
+    # It must be the first service: Compose 1 looks for the images in this order.
+    build:
+      context: .
+      args:
+        BUILDER: ${FERRITE_BUILDER:-rust:1.100-bookworm}
+        BASE: ${FERRITE_BASE:-debian:bookworm-slim}
+        BINARIES: ${FERRITE_BINARIES:-source}
     container_name: etcd-etcd-00-1
     volumes:
       - etcd-00:/var/lib/etcd

@@ -77,13 +77,12 @@ fn the_compose_file_uses_keys_of_both_compose_versions() {
     assert_eq!(keys(&file), ["services", "volumes", "x-etcd"]);
     assert_eq!(file["x-etcd"].beside, "&etcd");
     let common = file["x-etcd"].mapping();
-    assert_eq!(keys(&common), ["build", "image", "restart", "user"]);
+    assert_eq!(keys(&common), ["image", "restart", "user"]);
     assert_eq!(
         common["image"].beside,
         "${FERRITE_IMAGE:-ferrite-etcd:latest}"
     );
     assert_eq!(common["restart"].beside, "\"no\"", "a bare no is a boolean");
-    assert_eq!(keys(&common["build"].mapping()), ["args", "context"]);
 
     let names = ["etcd-00", "etcd-01", "etcd-02"];
     let services = file["services"].mapping();
@@ -115,7 +114,8 @@ fn the_compose_file_uses_keys_of_both_compose_versions() {
     let volumes = [&["backup"], &names[..]].concat();
     assert_eq!(keys(&file["volumes"].mapping()), volumes);
     for name in names {
-        let service = services[name].mapping();
+        let mut service = services[name].mapping();
+        service.remove("build");
         // There is no `ports`, because in the README the ports are exposed but not published.
         assert_eq!(
             keys(&service),
@@ -124,6 +124,19 @@ fn the_compose_file_uses_keys_of_both_compose_versions() {
         assert_eq!(service["<<"].beside, "*etcd");
         assert_eq!(service["container_name"].beside, format!("etcd-{name}-1"));
         assert_eq!(service["volumes"].list(), [format!("{name}:/var/lib/etcd")]);
+    }
+}
+
+#[test]
+fn only_the_first_service_builds_the_image() {
+    let file = mapping(read("docker-compose.yml").lines());
+    assert_eq!(file["services"].under[0], "etcd-00:");
+    for (name, service) in file["services"].mapping() {
+        let build = service.mapping().remove("build");
+        assert_eq!(build.is_some(), name == "etcd-00", "{name}");
+        if let Some(build) = build {
+            assert_eq!(keys(&build.mapping()), ["args", "context"]);
+        }
     }
 }
 
