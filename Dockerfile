@@ -6,10 +6,13 @@
 # BUILDER   the image that builds the programs (source) or only copies them (prebuilt)
 # BASE      the image that they run on: needs a /bin/sh and glibc
 # BINARIES  source, or prebuilt: copies etcd, etcdctl and etcdutl from target/image
+# BUILDER_PLATFORM  that of the machine, to copy prebuilt programs for another --platform without an emulator
 ARG BUILDER=rust:1.100-bookworm
 ARG BASE=debian:bookworm-slim
+# The older builder has no TARGETPLATFORM. "linux" means the platform of the machine.
+ARG BUILDER_PLATFORM=${TARGETPLATFORM:-linux}
 
-FROM ${BUILDER} AS build
+FROM --platform=${BUILDER_PLATFORM} ${BUILDER} AS build
 ARG BINARIES=source
 WORKDIR /src
 COPY . .
@@ -21,6 +24,14 @@ RUN set -eu; \
     esac; \
     mkdir /out; \
     for program in etcd etcdctl etcdutl; do install -m 0755 "$from/$program" /out/; done
+# Prebuilt programs may need a newer glibc than the base has. Only this stage can run them, if it has the same image.
+ARG BUILDER
+ARG BASE
+RUN [ "$BUILDER" != "$BASE" ] || for program in /out/*; do \
+        "$program" --help > /dev/null && continue; \
+        echo "$program does not start in $BASE: build it with scripts/docker-image.sh" >&2; \
+        exit 1; \
+    done
 # The public CAs, for backups in a bucket: those beside prebuilt programs, those of the builder, or Debian's.
 RUN set -eu; \
     cas=/etc/ssl/certs/ca-certificates.crt; \

@@ -17,8 +17,7 @@ jobs:
 
   publish:
     needs: test
-    # The programs need the glibc of the machine that builds them, or a newer one. The image has that of Debian 12.
-    runs-on: ubuntu-22.04
+    runs-on: ubuntu-24.04
     timeout-minutes: 120
     permissions:
       contents: write
@@ -35,7 +34,7 @@ jobs:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v3
       # This version of the action installs cosign 3, with which docs/start/verify.md checks the signatures.
-      - uses: sigstore/cosign-installer@v4.1.0
+      - uses: sigstore/cosign-installer@v4.1.4
       - name: Install the tools for arm64
         run: |
           sudo apt-get update

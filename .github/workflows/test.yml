@@ -48,6 +48,8 @@ jobs:
         run: |
           go mod download go.etcd.io/raft/v3
           echo "FERRITE_RAFT_SCRIPTS=$(go list -m -f '{{.Dir}}' go.etcd.io/raft/v3)/testdata" >> "$GITHUB_ENV"
+      - name: Link against the glibc of Debian 12, in which tests run the programs
+        run: cargo run --locked -p ferrite-dev -- sysroot
       # The tests make network namespaces, and install packages.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run
 

@@ -7,7 +7,7 @@ use clap::ValueEnum;
 
 use crate::error::{Error, Result};
 use crate::run::{on_path, output};
-use crate::setup;
+use crate::{root, setup};
 
 /// A processor architecture, with Debian's and Docker's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -97,8 +97,14 @@ impl Architecture {
             "CARGO_TARGET_{}",
             self.target().replace('-', "_").to_uppercase()
         );
+        // The variable takes precedence over the settings that `ferrite-dev sysroot` has written.
+        let of_sysroot = root().join(format!("target/sysroot/{}/cc", self.name()));
+        let linker = match of_sysroot.is_file() {
+            true => of_sysroot.display().to_string(),
+            false => self.tool("gcc"),
+        };
         let variables = [
-            (format!("{prefix}_LINKER"), self.tool("gcc")),
+            (format!("{prefix}_LINKER"), linker),
             (format!("{prefix}_RUNNER"), self.emulator().join(" ")),
         ];
         variables

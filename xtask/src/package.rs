@@ -66,6 +66,9 @@ pub fn make(kinds: &[Kind], options: &Options) -> Result<Vec<PathBuf>> {
     // Cargo runs in another directory.
     let out = std::path::absolute(&out).map_err(Error::io(out.display()))?;
     std::fs::create_dir_all(&out).map_err(Error::io(out.display()))?;
+    if kinds.contains(&Kind::Image) && options.bin_dir.is_none() {
+        oci::provide_sysroot(options.architecture)?;
+    }
     let release = Release::of(options, &out)?;
     let mut made = Vec::new();
     for kind in kinds {

@@ -74,13 +74,33 @@ pub fn build(options: &Options) -> Result<()> {
     ));
     let mut command = Command::new("docker");
     command
-        .arg("build")
+        .args(["build", "--force-rm"])
         .args(["--build-arg", &format!("BUILDER={builder}")])
         .args(["--build-arg", &format!("BASE={base}")])
         .args(["--build-arg", "BINARIES=prebuilt"])
         .args(["--tag", &options.tag])
         .arg(&options.root);
+    if let Some(architecture) = &options.architecture {
+        select_platform(&mut command, architecture)?;
+    }
     run::run_visibly(&mut command, STEP_LIMIT)
+}
+
+/// Makes `docker build` use a base for another processor. BuildKit needs `--platform` for that. The older builder takes the
+/// platform from the base, and with `--platform` it refuses the stage that runs on this machine.
+fn select_platform(build: &mut Command, architecture: &str) -> Result<()> {
+    if !run::succeeds("docker", &["buildx", "version"]) {
+        build.env("DOCKER_BUILDKIT", "0");
+        return Ok(());
+    }
+    let mut version = Command::new("docker");
+    version.args(["version", "--format", "{{.Server.Arch}}"]);
+    let own = run::run_checked(&mut version, STEP_LIMIT)?;
+    build
+        .env("DOCKER_BUILDKIT", "1")
+        .arg(format!("--platform=linux/{architecture}"))
+        .arg(format!("--build-arg=BUILDER_PLATFORM=linux/{}", own.trim()));
+    Ok(())
 }
 
 /// Returns the public CAs of this machine, so that the build needs no network. If there are none, the Dockerfile installs them.
@@ -166,7 +186,10 @@ fn make_base(root: &Path, mirror: Option<&str>, foreign: Option<&str>, name: &st
 }
 
 /// Makes an image of a file system for another processor. `docker import` of older engines would record this machine's.
-fn load(layer: &Path, architecture: &str, name: &str) -> Result<()> {
+///
+/// # Errors
+/// A file cannot be written beside `layer`, or the engine refuses the image.
+pub fn load(layer: &Path, architecture: &str, name: &str) -> Result<()> {
     let sum = run::run_checked(Command::new("sha256sum").arg(layer), STEP_LIMIT)?;
     let config = json!({
         "os": "linux",

@@ -6,6 +6,7 @@
 //! - [`cluster`]: builds the programs and starts `etcdctl playground`.
 //! - [`walkthrough`]: the acceptance test, on a [`testbed::Testbed`] ([`loopback`] or [`docker`]).
 //! - [`image`]: the container image, also without a registry.
+//! - [`sysroot`]: the glibc of that image, for builds on a machine with a newer one.
 //! - Used by these: [`spec`] (the members), [`process`] (a member as a child process), [`writer`] (continuous puts,
 //!   and how long they fail), [`logline`], [`sys`].
 
@@ -21,6 +22,7 @@ pub mod report;
 pub mod run;
 pub mod spec;
 pub mod sys;
+pub mod sysroot;
 pub mod testbed;
 pub mod walkthrough;
 pub mod writer;

@@ -1,6 +1,6 @@
 //! `ferrite-dev`: commands for developers. The library describes them.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ use ferrite_dev::docker::Docker;
 use ferrite_dev::error::{Error, Result};
 use ferrite_dev::loopback::Loopback;
 use ferrite_dev::testbed::Testbed;
-use ferrite_dev::{binaries, cluster, image, sys, walkthrough};
+use ferrite_dev::{binaries, cluster, image, sys, sysroot, walkthrough};
 
 /// The image in docker-compose.yml.
 const IMAGE: &str = "ferrite-etcd:latest";
@@ -35,6 +35,12 @@ enum What {
     Walkthrough(WalkthroughArgs),
     /// Build the container image from programs of this tree
     Image(ImageArgs),
+    /// If this machine has a newer glibc than the image, link all later builds against that of the image; needs Docker
+    Sysroot {
+        /// The processor, if it is not this machine's
+        #[arg(long, value_parser = ["amd64", "arm64"])]
+        arch: Option<String>,
+    },
 }
 
 #[derive(Args)]
@@ -127,6 +133,9 @@ fn main() -> ExitCode {
         What::Cluster(args) => run_cluster(args),
         What::Walkthrough(args) => run_walkthrough(args),
         What::Image(args) => run_image(args),
+        What::Sysroot { arch } => binaries::root()
+            .and_then(|root| sysroot::provide(&root, arch.as_deref(), None))
+            .map(|()| ExitCode::SUCCESS),
     };
     match answer {
         Ok(code) => code,
@@ -178,7 +187,7 @@ fn run_walkthrough(args: WalkthroughArgs) -> Result<ExitCode> {
         let root = binaries::root()?;
         let testbed = Docker::new(&root, &args.image, args.compose.as_deref(), args.force)?;
         if args.build || !image::exists(&args.image) {
-            let programs = binaries::locate(args.programs.bin_dir.as_deref(), Profile::Release)?;
+            let programs = programs_for_image(&root, &args.programs, None)?;
             image::build(&image::Options {
                 root,
                 programs,
@@ -204,10 +213,19 @@ fn run_walkthrough(args: WalkthroughArgs) -> Result<ExitCode> {
     })
 }
 
+/// Returns the directory with the given programs, or builds them for the glibc of the image.
+fn programs_for_image(root: &Path, programs: &Programs, mirror: Option<&str>) -> Result<PathBuf> {
+    if programs.bin_dir.is_none() {
+        sysroot::provide(root, None, mirror)?;
+    }
+    binaries::locate(programs.bin_dir.as_deref(), Profile::Release)
+}
+
 fn run_image(args: ImageArgs) -> Result<ExitCode> {
+    let root = binaries::root()?;
     image::build(&image::Options {
-        root: binaries::root()?,
-        programs: binaries::locate(args.programs.bin_dir.as_deref(), Profile::Release)?,
+        programs: programs_for_image(&root, &args.programs, args.mirror.as_deref())?,
+        root,
         tag: args.tag,
         base: args.base,
         mirror: args.mirror,

@@ -24,10 +24,13 @@ const PLACES: InstallPaths = InstallPaths {
         "usr/share/zsh/vendor-completions",
         "usr/share/fish/vendor_completions.d",
     ],
-    units: "lib/systemd/system",
+    units: "usr/lib/systemd/system",
 };
 
 const CONFFILE: &str = "etc/default/etcd";
+
+/// The copy from which `postinst` restores the unit, if dpkg has deleted it together with a replaced package.
+const SPARE_UNIT: &str = "usr/share/ferrite-etcd/etcd.service";
 
 /// Makes the package.
 ///
@@ -40,6 +43,7 @@ pub fn make(release: &Release, out: &Path) -> Result<PathBuf> {
     let data = StagingDir::new(work.join("data"))?;
     data.fill(release, PLACES)?;
     data.copy("deploy/debian/etcd.default", CONFFILE, 0o644)?;
+    data.copy("deploy/systemd/etcd.service", SPARE_UNIT, 0o644)?;
     let doc = PLACES.doc;
     data.copy(
         "deploy/debian/copyright",
@@ -57,10 +61,10 @@ pub fn make(release: &Release, out: &Path) -> Result<PathBuf> {
     control.put(
         "control",
         0o644,
-        fields(&version, architecture, release.glibc.as_deref(), size),
+        fields(&version, architecture, release.glibc, size),
     )?;
     control.put("conffiles", 0o644, format!("/{CONFFILE}\n"))?;
-    for script in ["postinst", "prerm", "postrm"] {
+    for script in ["preinst", "postinst", "prerm", "postrm"] {
         control.copy(&format!("deploy/debian/{script}"), script, 0o755)?;
     }
     let mut sums = String::new();
@@ -104,9 +108,9 @@ fn member(archive: &mut Vec<u8>, name: &str, date: u64, bytes: &[u8]) {
     }
 }
 
-fn fields(version: &str, architecture: &str, glibc: Option<&str>, kib: u64) -> String {
-    let libraries = glibc.map_or_else(String::new, |glibc| {
-        format!(", libc6 (>= {glibc}), libgcc-s1")
+fn fields(version: &str, architecture: &str, glibc: Option<(u32, u32)>, kib: u64) -> String {
+    let libraries = glibc.map_or_else(String::new, |(major, minor)| {
+        format!(", libc6 (>= {major}.{minor}), libgcc-s1")
     });
     format!(
         "Package: {NAME}\n\

@@ -2,6 +2,8 @@
 //!
 //! Docker builds and exports the image in its own format. This module names the parts by their hashes.
 
+use std::fs::File;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -14,11 +16,20 @@ use crate::run::{cargo, output, run_visible};
 
 const IMAGE: &str = "ferrite-etcd";
 
+/// The version of glibc in the base image, Debian 12.
+const GLIBC: (u32, u32) = (2, 36);
+
 /// Builds the image and writes it to a file.
 ///
 /// # Errors
 /// No Docker engine responds, or the image cannot be built or written.
 pub fn make(release: &Release, out: &Path, tag: Option<&str>) -> Result<PathBuf> {
+    // The Dockerfile starts the programs, but not those of another processor.
+    if let Some((major, minor)) = release.glibc.filter(|needed| *needed > GLIBC) {
+        return Err(Error::msg(format!(
+            "the programs need glibc {major}.{minor}, which the image lacks: build them without --bin-dir"
+        )));
+    }
     let architecture = release.architecture;
     let suffix = match architecture {
         Architecture::Amd64 => "",
@@ -27,15 +38,8 @@ pub fn make(release: &Release, out: &Path, tag: Option<&str>) -> Result<PathBuf>
     let tags = tags(release)?;
     let default = format!("{IMAGE}:latest{suffix}");
     let name = tag.unwrap_or(&default);
-    let mut build = cargo();
-    build
-        .args(["run", "--quiet", "--locked", "-pferrite-dev", "--"])
-        .args(["image", "--tag", name, "--bin-dir"])
-        .arg(&release.dir);
-    if architecture.is_foreign() {
-        build.args(["--arch", architecture.name()]);
-    }
-    run_visible(&mut build)?;
+    let mut build = dev_command("image", architecture);
+    run_visible(build.args(["--tag", name, "--bin-dir"]).arg(&release.dir))?;
     // With a wrong name, a registry would hand the image to machines that cannot run it.
     let named = output(Command::new("docker").args([
         "image",
@@ -55,6 +59,24 @@ pub fn make(release: &Release, out: &Path, tag: Option<&str>) -> Result<PathBuf>
     let file = out.join(format!("{IMAGE}-{}{suffix}-oci.tar", release.version));
     export(name, &tags, &out.join("oci"), &file)?;
     Ok(file)
+}
+
+/// Makes later builds link against the glibc of the image, if this machine has a newer one.
+///
+/// # Errors
+/// No Docker engine responds, or that glibc cannot be downloaded.
+pub fn provide_sysroot(architecture: Architecture) -> Result<()> {
+    run_visible(&mut dev_command("sysroot", architecture))
+}
+
+/// Returns a command of `ferrite-dev` for an architecture.
+fn dev_command(name: &str, architecture: Architecture) -> Command {
+    let mut command = cargo();
+    command.args(["run", "--quiet", "--locked", "-pferrite-dev", "--", name]);
+    if architecture.is_foreign() {
+        command.args(["--arch", architecture.name()]);
+    }
+    command
 }
 
 /// Returns the tags of the image: Ferrite's version, etcd's as etcd-operator (`v3.7.5`) and kubeadm (`3.7.5-0`) construct it,
@@ -134,12 +156,7 @@ fn lay_out(saved: &Path, layout: &Path, tags: &[String]) -> Result<()> {
     let mut layers = Vec::new();
     for layer in image["Layers"].as_array().ok_or_else(|| told("Layers"))? {
         let path = saved.join(layer.as_str().ok_or_else(|| told("path of a layer"))?);
-        let mut gzip = Command::new("gzip");
-        output(gzip.args(["--fast", "--no-name", "--force"]).arg(&path))?;
-        let mut packed = path.into_os_string();
-        packed.push(".gz");
-        let kind = "application/vnd.oci.image.layer.v1.tar+gzip";
-        layers.push(blob(Path::new(&packed), layout, kind)?);
+        layers.push(layer_blob(&path, &saved.join("layer"), layout)?);
     }
     let write = |path: PathBuf, value: &Value| {
         std::fs::write(&path, value.to_string()).map_err(Error::io(path.display()))
@@ -169,6 +186,30 @@ fn lay_out(saved: &Path, layout: &Path, tags: &[String]) -> Result<()> {
         layout.join("oci-layout"),
         &json!({ "imageLayoutVersion": "1.0.0" }),
     )
+}
+
+/// Adds a layer to the blobs, and returns its descriptor. An image may list a file twice, so a `copy` of it is moved.
+///
+/// Docker's older image store exports plain layers. That of containerd exports them as it keeps them, usually compressed.
+///
+/// # Errors
+/// A file cannot be read or written.
+pub fn layer_blob(layer: &Path, copy: &Path, layout: &Path) -> Result<Value> {
+    let mut start = Vec::new();
+    std::fs::copy(layer, copy)
+        .and_then(|_| File::open(copy)?.take(4).read_to_end(&mut start))
+        .map_err(Error::io(layer.display()))?;
+    let (file, compression) = match start.as_slice() {
+        [0x1f, 0x8b, ..] => (copy.to_owned(), "gzip"),
+        [0x28, 0xb5, 0x2f, 0xfd] => (copy.to_owned(), "zstd"),
+        _ => {
+            let mut gzip = Command::new("gzip");
+            output(gzip.args(["--fast", "--no-name"]).arg(copy))?;
+            (copy.with_extension("gz"), "gzip")
+        }
+    };
+    let kind = format!("application/vnd.oci.image.layer.v1.tar+{compression}");
+    blob(&file, layout, &kind)
 }
 
 /// Moves a file to the blobs, under its hash. Returns its descriptor.

@@ -22,8 +22,8 @@ pub struct Release {
     pub architecture: Architecture,
     /// Ferrite's version.
     pub version: String,
-    /// The lowest version of glibc that the programs require, such as `2.34`; `None` if they are linked statically.
-    pub glibc: Option<String>,
+    /// The lowest version of glibc that the programs require, such as `(2, 34)`; `None` if they are linked statically.
+    pub glibc: Option<(u32, u32)>,
     /// The profile with which `etcd` was built.
     pub profile: Option<PathBuf>,
     /// The modification time of every file in a package, in seconds since 1970.
@@ -102,7 +102,7 @@ fn contains(file: &Path, words: &[u8]) -> Result<bool> {
 }
 
 /// Returns the highest version of glibc whose symbols a program requires; `None` if they are linked statically.
-fn glibc(dir: &Path) -> Result<Option<String>> {
+fn glibc(dir: &Path) -> Result<Option<(u32, u32)>> {
     let mut newest = (0, 0);
     let mut needed = Vec::new();
     for program in PROGRAMS {
@@ -115,7 +115,7 @@ fn glibc(dir: &Path) -> Result<Option<String>> {
         ((0, 0), [library, ..]) => Err(Error::msg(format!(
             "the programs ask for {library}, and for no glibc"
         ))),
-        ((major, minor), _) => Ok(Some(format!("{major}.{minor}"))),
+        _ => Ok(Some(newest)),
     }
 }
 

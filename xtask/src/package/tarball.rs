@@ -35,8 +35,9 @@ pub fn make(release: &Release, out: &Path) -> Result<PathBuf> {
     stage.copy("deploy/debian/etcd.default", "systemd/etcd.default", 0o644)?;
     stage.copy("LICENSE", "LICENSE", 0o644)?;
     stage.copy("CHANGELOG.md", "CHANGELOG.md", 0o644)?;
-    let needs = (release.glibc.as_deref())
-        .map_or_else(String::new, |glibc| format!(" with glibc {glibc} or newer"));
+    let needs = release.glibc.map_or_else(String::new, |(major, minor)| {
+        format!(" with glibc {major}.{minor} or newer")
+    });
     stage.put(
         "INSTALL",
         0o644,

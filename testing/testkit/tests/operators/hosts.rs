@@ -1,4 +1,4 @@
-//! The alert rules, the snapshot unit and the package's script, on hosts where pods, members and packages come and go.
+//! The alert rules and the units of backups, on hosts where pods and members come and go.
 
 use std::path::Path;
 use std::process::Command;
@@ -65,31 +65,12 @@ async fn the_snapshot_unit_chooses_a_member_or_fails() {
     });
 }
 
+/// The start of a member ends only when the member serves, and systemd starts no unit that is ordered after it until then.
 #[test]
-#[ignore = "needs dpkg-deb"]
-fn the_installation_warns_while_a_purge_would_delete_the_data() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let status = "Package: etcd-server\nStatus: deinstall ok config-files\nVersion: 3.4\nArchitecture: all\n";
-    std::fs::write(dir.path().join("status"), status).expect("a file");
-    std::fs::create_dir(dir.path().join("info")).expect("a directory");
-    let postrm = dir.path().join("info/etcd-server.postrm");
-    std::fs::write(&postrm, "\trm -rf /var/lib/etcd || true\n").expect("a file");
-    // The script must change nothing on this machine.
-    let stubs = ["getent", "adduser", "mkdir", "chown", "chmod", "systemctl"];
-    let stubs = stubs.map(|name| format!("{name}() {{ :; }}; ")).concat();
-    let install = || {
-        let mut shell = Command::new("sh");
-        shell.args([
-            "-c",
-            &format!("{stubs}. ./debian/postinst 2>&1"),
-            "sh",
-            "configure",
-        ]);
-        output(shell.current_dir(DEPLOY).env("DPKG_ADMINDIR", dir.path()))
-    };
-    let said = install();
-    assert!(said.contains("etcd-server DELETES /var/lib/etcd"), "{said}");
-    assert!(said.contains(&format!("rm {}", postrm.display())), "{said}");
-    std::fs::remove_file(&postrm).expect("it is there");
-    assert!(!install().contains("WARNING"));
+fn backups_do_not_wait_for_the_start_of_the_local_member() {
+    for name in ["etcd-backup.service", "etcd-backup-run.service"] {
+        let unit = std::fs::read_to_string(format!("{DEPLOY}/systemd/{name}")).expect("a unit");
+        let after: Vec<&str> = unit.lines().filter(|it| it.starts_with("After=")).collect();
+        assert_eq!(after, ["After=network-online.target"], "{name}");
+    }
 }

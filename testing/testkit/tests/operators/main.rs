@@ -4,6 +4,7 @@ mod container;
 mod guides;
 mod helm;
 mod hosts;
+mod image;
 mod kubeadm;
 mod kubeadm_upgrade;
 mod kubernetes;

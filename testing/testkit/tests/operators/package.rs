@@ -83,10 +83,10 @@ fn the_debian_package_is_complete_and_reproducible() {
     }
     for path in [
         "etc/default/etcd",
-        "lib/systemd/system/etcd.service",
-        "lib/systemd/system/etcd-backup.service",
-        "lib/systemd/system/etcd-backup.timer",
-        "lib/systemd/system/etcd-backup-run.service",
+        "usr/lib/systemd/system/etcd.service",
+        "usr/lib/systemd/system/etcd-backup.service",
+        "usr/lib/systemd/system/etcd-backup.timer",
+        "usr/lib/systemd/system/etcd-backup-run.service",
         "usr/share/bash-completion/completions/etcdctl",
         "usr/share/doc/ferrite-etcd/copyright",
         "usr/share/doc/ferrite-etcd/changelog.Debian.gz",
@@ -171,7 +171,7 @@ fn systemd_accepts_the_units() {
 
 /// Checks the units with `systemd-analyze`, with the programs' paths replaced by those on this machine.
 fn units_are_good(data: &Path) {
-    let units = data.join("lib/systemd/system");
+    let units = data.join("usr/lib/systemd/system");
     let mut files = Vec::new();
     for name in [
         "etcd.service",
@@ -231,17 +231,29 @@ fn the_tarball_unpacks_into_one_directory_with_install_instructions() {
 
 /// Starts what the unit starts, as its user and with its variables, because systemd does not run in a container.
 const START: &str = r#"
-unit=/lib/systemd/system/etcd.service
+unit=/usr/lib/systemd/system/etcd.service
 export $(sed -n 's/^Environment=//p' $unit | sed "s/%H/$(hostname)/")
 set -a; . /etc/default/etcd; set +a
 cd /var/lib/etcd
 eval "exec setpriv --reuid=etcd --regid=etcd --init-groups --no-new-privs $(sed -n 's/^ExecStart=//p' $unit)" > /var/log/etcd.log 2>&1
 "#;
 
-#[test]
-#[ignore = "needs docker"]
-fn the_debian_package_installs_runs_a_member_and_keeps_its_data() {
+/// Runs the unit's command for a reload, with a process that exits with status 0 at SIGHUP in place of the member.
+const RELOAD: &str = r#"
+sh -c 'trap "exit 0" HUP; touch /waiting; for n in $(seq 600); do sleep 0.1; done; exit 1' &
+export MAINPID=$!
+until [ -e /waiting ]; do sleep 0.1; done
+eval "$(sed -n 's/\$\$/$/; s/^ExecReload=//p' /usr/lib/systemd/system/etcd.service)"
+wait $MAINPID
+"#;
+
+/// Installs the whole package, whichever files the configuration of dpkg excludes.
+const INSTALL: &str = "dpkg --path-include='*' --force-confold --install /package.deb 2>&1";
+
+/// Starts a container that has the package in `/package.deb`. Like Debian's slim image, it installs no documentation.
+fn container_with_package() -> Debian {
     let debian = Debian::start(&["--network=none"], &["sleep", "600"]);
+    debian.sh("echo 'path-exclude /usr/share/doc/*' > /etc/dpkg/dpkg.cfg.d/slim");
     let dir = tempfile::tempdir().expect("a folder");
     let file = make(Kind::Deb, dir.path());
     let mut copy = Command::new("docker");
@@ -250,11 +262,19 @@ fn the_debian_package_installs_runs_a_member_and_keeps_its_data() {
             .arg(&file)
             .arg(format!("{}:/package.deb", debian.0)),
     );
-    let said = debian.sh("dpkg --install /package.deb 2>&1");
+    debian
+}
+
+#[test]
+#[ignore = "needs docker"]
+fn the_debian_package_installs_runs_a_member_and_keeps_its_data() {
+    let debian = container_with_package();
+    let said = debian.sh(INSTALL);
     assert!(!said.contains("warning"), "{said}");
     let made = debian.sh("stat -c '%U %G %a' /var/lib/etcd; getent passwd etcd | cut -d: -f6,7");
     assert_eq!(made, "etcd etcd 700\n/var/lib/etcd:/usr/sbin/nologin\n");
-    assert!(debian.sh("dpkg --verify ferrite-etcd").is_empty());
+    assert_eq!(debian.sh("dpkg --verify ferrite-etcd"), "");
+    debian.sh(RELOAD);
 
     let start = || {
         let mut exec = Command::new("docker");
@@ -268,7 +288,7 @@ fn the_debian_package_installs_runs_a_member_and_keeps_its_data() {
 
     // For dpkg, installing the same version again is an upgrade, which must keep changed settings.
     debian.sh("echo 'ETCD_QUOTA_BACKEND_BYTES=33554432' >> /etc/default/etcd");
-    debian.sh("dpkg --install /package.deb 2>&1");
+    debian.sh(INSTALL);
     assert_eq!(debian.sh("etcdctl get k --print-value-only"), "v\n");
     debian.sh("kill $(pidof etcd)");
     debian.wait("! pidof etcd");
@@ -284,6 +304,39 @@ fn the_debian_package_installs_runs_a_member_and_keeps_its_data() {
     let left = debian.sh("ls /var/lib/etcd; ls /etc/default/etcd /usr/bin/etcd 2>&1 || true");
     assert!(left.starts_with("default\n"), "{left}");
     assert_eq!(left.matches("No such file").count(), 2, "{left}");
+}
+
+/// Installs a package with the settings, the unit in `$units`, and the script for a purge that Debian's `etcd-server` has.
+const INSTALL_ETCD_SERVER: &str = r#"
+cd "$(mktemp -d)"
+mkdir -p -m 0755 DEBIAN etc/default $units
+printf 'Package: etcd-server\nVersion: 3.5\nArchitecture: all\nMaintainer: none\nDescription: etcd\n' > DEBIAN/control
+printf '#!/bin/sh\n[ "$1" != purge ] || { deluser --system etcd; rm -rf /var/lib/etcd; }\n' > DEBIAN/postrm
+chmod 0755 . DEBIAN/postrm
+echo /etc/default/etcd > DEBIAN/conffiles
+touch etc/default/etcd $units/etcd.service
+dpkg-deb --build . /etcd-server.deb
+dpkg --install /etcd-server.deb
+echo ETCD_NAME=kept > /etc/default/etcd
+mkdir -p /var/lib/etcd/default
+echo data > /var/lib/etcd/default/db
+"#;
+
+#[test]
+#[ignore = "needs docker"]
+fn the_unit_and_the_data_survive_the_removal_and_the_purge_of_etcd_server() {
+    let debian = container_with_package();
+    // The directories of Debian 12 and 13.
+    for units in ["lib/systemd/system", "usr/lib/systemd/system"] {
+        debian.sh(&format!("units={units}{INSTALL_ETCD_SERVER}"));
+        debian.sh(INSTALL);
+        debian.sh("dpkg --purge etcd-server");
+        let left = debian.sh("cat /var/lib/etcd/default/db /etc/default/etcd; id -un etcd");
+        assert_eq!(left, "data\nETCD_NAME=kept\netcd\n", "{units}");
+        let changed = debian.sh("dpkg --verify ferrite-etcd | sed '\\#/etc/default/etcd#d'");
+        assert_eq!(changed, "", "{units}");
+        debian.sh("dpkg --purge ferrite-etcd");
+    }
 }
 
 /// Saves an image of the container engine as a file. Every part must match its hash, and the file must contain
@@ -352,4 +405,21 @@ fn an_oci_archive_names_its_blobs_by_their_hashes() {
         let unpacked = format!("sha256:{}", sum("gzip -dc \"$1\" | sha256sum", &path));
         assert_eq!(inside, &unpacked);
     }
+}
+
+#[test]
+fn a_layer_of_an_oci_archive_is_compressed_only_once() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (layout, plain) = (dir.path(), dir.path().join("plain"));
+    std::fs::create_dir_all(layout.join("blobs/sha256")).expect("a directory");
+    std::fs::write(&plain, [0; 1024]).expect("a file");
+    let add = |layer: &Path| {
+        package::oci::layer_blob(layer, &layout.join("copy"), layout).expect("a blob")
+    };
+    let first = add(&plain);
+    assert!(first["size"].as_u64() < Some(1024), "{first}");
+    let digest = first["digest"].as_str().expect("a digest");
+    let compressed = layout.join("blobs").join(digest.replace(':', "/"));
+    assert_eq!(add(&compressed), first);
+    assert_eq!(add(&plain), first, "an image may list a layer twice");
 }
