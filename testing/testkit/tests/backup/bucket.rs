@@ -133,10 +133,16 @@ impl Server {
     }
 }
 
-/// An explicit endpoint and explicit keys: no other address is ever asked.
+/// An explicit endpoint and explicit keys. No other address is ever asked, even without the keys: the test's server is also
+/// the metadata service, and the variables that give this machine a role are emptied.
 pub fn variables(port: u16, home: &Path) -> Vec<(String, String)> {
-    [
+    let inherited = std::env::vars_os()
+        .filter_map(|(name, _)| name.into_string().ok())
+        .filter(|name| name.starts_with("AWS_"))
+        .map(|name| (name, String::new()));
+    let own = [
         ("AWS_ENDPOINT_URL", format!("http://127.0.0.1:{port}")),
+        ("AWS_METADATA_ENDPOINT", format!("http://127.0.0.1:{port}")),
         ("AWS_ACCESS_KEY_ID", ACCESS.to_owned()),
         ("AWS_SECRET_ACCESS_KEY", SECRET.to_owned()),
         ("AWS_REGION", "us-east-1".to_owned()),
@@ -146,8 +152,8 @@ pub fn variables(port: u16, home: &Path) -> Vec<(String, String)> {
         ("SSL_CERT_DIR", String::new()),
         ("HOME", home.display().to_string()),
     ]
-    .map(|(name, value)| (name.to_owned(), value))
-    .into()
+    .map(|(name, value)| (name.to_owned(), value));
+    inherited.chain(own).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
