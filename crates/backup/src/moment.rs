@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use jiff::fmt::friendly::SpanParser;
+use jiff::{SignedDuration, SpanRelativeTo};
 use time::format_description::well_known::Rfc3339;
 use time::{OffsetDateTime, PrimitiveDateTime, UtcOffset};
 
@@ -10,6 +12,10 @@ use crate::error::Error;
 
 /// Rounds a number of seconds that has no exact binary form.
 const HALF_MILLISECOND: Duration = Duration::from_micros(500);
+/// The length of a year in a duration: 365.25 days.
+const YEAR_SECONDS: i64 = 31_557_600;
+/// The length of a month in a duration: 30.44 days.
+const MONTH_SECONDS: i64 = 2_630_016;
 
 /// Milliseconds since 1970 in UTC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -226,12 +232,24 @@ pub fn parse_span(text: &str) -> Result<Duration, Error> {
     let mut units = text.split(|c: char| !c.is_alphabetic());
     // A bare `M` means months to some people and minutes to others.
     let is_clear = text.contains(char::is_alphabetic) && !units.any(|unit| unit == "M");
-    let span = humantime::parse_duration(text.trim().to_ascii_lowercase().as_str());
-    span.ok().filter(|_| is_clear).ok_or_else(|| {
+    // The library would read `1,000h` as one hour.
+    let is_plain = !text.contains([',', ':', '+', '-']);
+    let span = friendly_duration(&text.trim().to_ascii_lowercase());
+    span.filter(|_| is_clear && is_plain).ok_or_else(|| {
         Error::Time(format!(
             "{text:?} is not a duration: write 14d, 12h, 1h30m or 10s"
         ))
     })
+}
+
+/// Parses a duration in the format of `jiff`, which gives years and months no length without a date.
+fn friendly_duration(text: &str) -> Option<Duration> {
+    let span = SpanParser::new().parse_span(text).ok()?;
+    let seconds =
+        i64::from(span.get_years()) * YEAR_SECONDS + i64::from(span.get_months()) * MONTH_SECONDS;
+    let rest = span.years(0).months(0);
+    let rest = rest.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
+    Duration::try_from(rest.checked_add(SignedDuration::from_secs(seconds))?).ok()
 }
 
 #[cfg(test)]
@@ -320,12 +338,24 @@ mod tests {
 
     #[test]
     fn time_spans_are_parsed_and_invalid_ones_refused() {
-        assert_eq!(
-            parse_span("14d").ok(),
-            Some(Duration::from_secs(14 * 86_400))
-        );
-        assert_eq!(parse_span("1h30m").ok(), Some(Duration::from_secs(5_400)));
-        for text in ["", "0", "5", "d", "6M", "99999999999999999999d"] {
+        for (text, millis) in [
+            ("14d", 14 * 86_400_000),
+            ("2 Days", 2 * 86_400_000),
+            ("1h30m", 5_400_000),
+            ("1.5h", 5_400_000),
+            ("100ms", 100),
+            ("0s", 0),
+            ("2w", 14 * 86_400_000),
+            ("1y", 31_557_600_000),
+            ("1 month 1s", 2_630_017_000),
+        ] {
+            let expected = Duration::from_millis(millis);
+            assert_eq!(parse_span(text).ok(), Some(expected), "{text}");
+        }
+        let too_long = "99999999999999999999d";
+        for text in [
+            "", "0", "5", "d", "6M", "1,000h", "-1d", "1y ago", "1.5d", too_long,
+        ] {
             assert!(parse_span(text).is_err(), "{text}");
         }
     }

@@ -1,11 +1,15 @@
 //! Configures S3 from the variables and the profile that the AWS command line reads. A source of credentials that
 //! `object_store` does not support is refused by name: it would silently use the role of the machine instead.
+//!
+//! `aws-config` cannot replace this module. It uses the role of the machine if the profile is missing or a file is
+//! unreadable or in UTF-16. It keeps the line break after a key in a variable, and reads a profile only once.
 
 use std::sync::Arc;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
+use object_store::aws::{AmazonS3Builder, AwsCredential};
 use object_store::{Certificate, ClientOptions, StaticCredentialProvider};
 
+use super::allowed;
 use super::aws_endpoint::{self, ENDPOINTS, REGIONS, STYLE};
 use super::credentials::{Provider, renewing};
 use super::environment::{self, Environment, Invalid};
@@ -74,7 +78,7 @@ pub fn builder(
         .with_client_options(options.with_allow_http(is_plain))
         // Files are deleted one at a time, and not every server has the request for many.
         .with_disable_bulk_delete(true);
-    for (key, value) in environment.settings::<AmazonS3ConfigKey>("AWS_")? {
+    for (key, value) in allowed::AWS.settings(&environment)? {
         builder = builder.with_config(key, value);
     }
     if let (None, Some(first)) = (

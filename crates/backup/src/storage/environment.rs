@@ -24,9 +24,6 @@ const SERVERS: [&str; 7] = [
     "_AUTHORITY_HOST",
 ];
 
-/// Variables that `object_store` knows, but does not get. A dual-stack endpoint would move an existing backup to another host.
-const IGNORED: [&str; 1] = ["AWS_USE_DUALSTACK_ENDPOINT"];
-
 /// Variables with their values, without surrounding white space. An empty variable is not set.
 #[derive(Clone, Default)]
 pub struct Environment(BTreeMap<String, String>);
@@ -73,18 +70,9 @@ impl Environment {
         Ok(())
     }
 
-    /// Returns the checked variables that begin with `prefix` and are settings of `object_store`.
-    pub fn settings<K: FromStr>(&self, prefix: &str) -> Result<Vec<(K, &str)>, Invalid> {
-        let mut settings = Vec::new();
-        for (name, value) in self.0.iter().filter(|(name, _)| name.starts_with(prefix)) {
-            if !IGNORED.iter().any(|it| it.eq_ignore_ascii_case(name))
-                && let Ok(key) = name.to_ascii_lowercase().parse()
-            {
-                check(name, value)?;
-                settings.push((key, value.as_str()));
-            }
-        }
-        Ok(settings)
+    /// All variables with their values, in the order of their names.
+    pub fn variables(&self) -> impl Iterator<Item = (&str, &str)> {
+        (self.0.iter()).map(|(name, value)| (name.as_str(), value.as_str()))
     }
 }
 
@@ -135,20 +123,4 @@ fn check_server(name: &str, value: &str) -> Result<(), Invalid> {
 /// Whether a URL has the scheme `http`.
 pub fn is_plain_http(url: &str) -> bool {
     url.to_ascii_lowercase().starts_with("http://")
-}
-
-#[cfg(test)]
-mod tests {
-    use object_store::aws::AmazonS3ConfigKey;
-
-    use super::*;
-
-    #[test]
-    fn the_variable_for_dual_stack_endpoints_is_ignored() {
-        let mut environment = Environment::default();
-        environment.set("AWS_REGION", "eu-west-1");
-        environment.set("AWS_USE_DUALSTACK_ENDPOINT", "true");
-        let settings = environment.settings("AWS_").expect("valid settings");
-        assert_eq!(settings, [(AmazonS3ConfigKey::Region, "eu-west-1")]);
-    }
 }

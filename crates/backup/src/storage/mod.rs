@@ -4,6 +4,8 @@
 //! A file is absent only if the store says so. A listing has every name, or it fails.
 
 #[cfg(feature = "cloud")]
+mod allowed;
+#[cfg(feature = "cloud")]
 mod aws;
 #[cfg(feature = "cloud")]
 mod aws_endpoint;

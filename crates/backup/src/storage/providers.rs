@@ -2,15 +2,17 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorage, GoogleCloudStorageBuilder, GoogleConfigKey};
-use object_store::{ClientOptions, Error as StoreError, ObjectStore, RetryConfig};
+use object_store::{ClientOptions, Error as StoreError, ObjectStore};
 
 use super::connector::{self, Connector};
 use super::environment::{self, Environment, Invalid};
-use super::{aws, credentials};
+use super::{allowed, aws, credentials};
+use crate::moment::parse_span;
 
 /// The types of Google's credential files that `object_store` reads.
 const GOOGLE_TYPES: [&str; 2] = ["service_account", "authorized_user"];
@@ -31,13 +33,14 @@ pub fn store(
     let environment = Environment::read();
     // The HTTP client refuses to start with an empty store of the system, even for `http://`.
     let has_no_cas = rustls_native_certs::load_native_certs().certs.is_empty();
+    let timeout = timeout(&environment, scheme)?;
+    let retries = connector::retries(timeout);
     let options = ClientOptions::new()
-        .with_timeout(connector::REQUEST_TIMEOUT)
+        .with_timeout(timeout)
         .with_connect_timeout(connector::CONNECT_TIMEOUT)
         .with_no_system_certificates(has_no_cas);
     match scheme {
         "s3" => {
-            let retries = retries(&environment, "AWS_TIMEOUT")?;
             let (builder, has_checksums) = aws::builder(environment, options, bucket)?;
             let builder = builder.with_http_connector(Connector).with_retry(retries);
             if !has_checksums {
@@ -50,13 +53,11 @@ pub fn store(
             Ok((Arc::new(store), Some(builder)))
         }
         "gs" => {
-            let retries = retries(&environment, "GOOGLE_TIMEOUT")?;
             let builder = google(environment, options)?.with_bucket_name(bucket);
             let builder = builder.with_http_connector(Connector).with_retry(retries);
             Ok((Arc::new(build_google(builder)?), None))
         }
         _ => {
-            let retries = retries(&environment, "AZURE_TIMEOUT")?;
             let builder = azure(environment, options)?.with_container_name(bucket);
             let builder = builder.with_http_connector(Connector).with_retry(retries);
             Ok((Arc::new(builder.build()?), None))
@@ -64,12 +65,16 @@ pub fn store(
     }
 }
 
-/// The retries for the time limit that `object_store` reads from this variable.
-fn retries(environment: &Environment, variable: &str) -> Result<RetryConfig, Invalid> {
-    let timeout = environment.get(variable);
-    let timeout = timeout.map_or(Ok(connector::REQUEST_TIMEOUT), humantime::parse_duration);
-    let invalid = |_| Invalid(format!("{variable} must be a duration such as 60s or 5m"));
-    timeout.map(connector::retries).map_err(invalid)
+/// The time limit for a request to the provider of this scheme.
+fn timeout(environment: &Environment, scheme: &str) -> Result<Duration, Invalid> {
+    let variable = match scheme {
+        "s3" => "AWS_TIMEOUT",
+        "gs" => "GOOGLE_TIMEOUT",
+        _ => "AZURE_TIMEOUT",
+    };
+    (environment.get(variable))
+        .map_or(Ok(connector::REQUEST_TIMEOUT), parse_span)
+        .map_err(|_| Invalid(format!("{variable} must be a duration such as 60s or 5m")))
 }
 
 /// Creates a client that follows the changes of its credential file, if it has one.
@@ -111,7 +116,7 @@ fn google(
         .with_client_options(options)
         // Files are deleted one at a time, and not every server has the JSON API for many.
         .with_disable_bulk_delete(true);
-    for (key, value) in environment.settings::<GoogleConfigKey>("GOOGLE_")? {
+    for (key, value) in allowed::GOOGLE.settings(&environment)? {
         builder = builder.with_config(key, value);
     }
     Ok(builder)
@@ -130,7 +135,7 @@ fn azure(
     let endpoint = environment.first(&["AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"]);
     let options = options.with_allow_http(endpoint.is_some_and(environment::is_plain_http));
     let mut builder = MicrosoftAzureBuilder::new().with_client_options(options);
-    for (key, value) in environment.settings::<AzureConfigKey>("AZURE_")? {
+    for (key, value) in allowed::AZURE.settings(&environment)? {
         builder = builder.with_config(key, value);
     }
     // The variables of `az storage`, for which `object_store` has other names.

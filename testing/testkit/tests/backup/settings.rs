@@ -136,6 +136,8 @@ async fn each_storage_variable_is_used_or_reported() {
             "“token”",
             "contains a character that is not ASCII",
         ),
+        ("AWS_ALLOW_INVALID_CERTIFICATES", "true", "is not supported"),
+        ("AWS_TIMEOUT", "60", "must be a duration"),
     ] {
         fails(
             &bucket.list_with_keys(&[(name, value)]),
@@ -232,6 +234,9 @@ async fn a_profile_is_used_or_refused_by_name() {
         "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
     );
     fails(&list("region = eu-west-1\n", &endpoint), "no credentials");
+    // A mistyped name must not select the role of the machine.
+    let mistyped = [endpoint[0], ("AWS_PROFILE", "bakup")];
+    fails(&list(&keys, &mistyped), "AWS_PROFILE is \"bakup\"");
 
     // As in the AWS command line, keys in variables take precedence over a profile.
     let config = bucket.write("config", "[default]\nsso_session = unused\n");
