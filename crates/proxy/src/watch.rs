@@ -201,6 +201,7 @@ impl ClientStream {
             key: create.key.clone(),
             end: create.range_end.clone(),
             requires_leader: self.requires_leader,
+            token: self.caller.token().to_vec(),
         };
         tracing::debug!(watch_id = id, "create watcher");
         self.watchers.insert(id, range.clone());

@@ -67,7 +67,10 @@ pub async fn issue(call: &Invocation) -> Result<(), Failure> {
                 )
             })?,
         };
-        files.push((ca, secrets.ca_pem(holder.port(), &previous), 0o644));
+        let cas = secrets
+            .ca_pem(holder.port(), &previous)
+            .ok_or_else(|| foreign_file(&ca))?;
+        files.push((ca, cas, 0o644));
         files.push((certificate, issued.certificate, 0o644));
         files.push((key, issued.key, 0o600));
     }
@@ -123,13 +126,15 @@ fn check_replaceable(
     let foreign = [certificate, key]
         .into_iter()
         .find(|path| path.exists() && !is_own);
-    foreign.map_or(Ok(()), |path| {
-        let text = format!(
-            "{} is not from this cluster secret; move it away, or choose another --dir",
-            path.display()
-        );
-        Err(Failure::new(exit::ERROR, text))
-    })
+    foreign.map_or(Ok(()), |path| Err(foreign_file(path)))
+}
+
+fn foreign_file(path: &Path) -> Failure {
+    let text = format!(
+        "{} is not from this cluster secret; move it away, or choose another --dir",
+        path.display()
+    );
+    Failure::new(exit::ERROR, text)
 }
 
 /// Replaces a file in one step, because its reader may be running.

@@ -22,7 +22,7 @@ use super::output::ClientOutput;
 use crate::call::Caller;
 
 /// What the watchers of one shared watch have in common.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct Range {
     /// The first key, as in the clients' requests.
     pub key: Bytes,
@@ -30,6 +30,8 @@ pub struct Range {
     pub end: Bytes,
     /// Whether the watchers require a leader. Their watch then leaves a member that is cut off.
     pub requires_leader: bool,
+    /// The auth token. The member ends a watch when its user loses the right, so each user needs its own watch.
+    pub token: Vec<u8>,
 }
 
 /// A watcher of a client.

@@ -69,6 +69,14 @@ pub enum IgnoredSetting {
         /// The file, with the line.
         place: String,
     },
+    /// Only the first YAML document of the file applies.
+    #[error("the key {key} in {place} sets nothing; remove the line --- above it")]
+    LaterDocument {
+        /// The key.
+        key: String,
+        /// The file, with the line.
+        place: String,
+    },
     /// A flag or a variable has another value than the configuration file.
     #[error("{name} is ignored beside --config-file; remove it, and set {key} in the file")]
     BesideFile {

@@ -376,6 +376,12 @@ impl Values {
                 key: key.to_owned(),
                 place: format!("{path}:{line}"),
             }));
+        let later = contents.lines.in_later_documents();
+        let later = later.filter(|(key, _)| ignored_tls::is_about_checks(key));
+        ignored_tls.extend(later.map(|(key, line)| IgnoredSetting::LaterDocument {
+            key: key.to_owned(),
+            place: format!("{path}:{line}"),
+        }));
         let has_peer_ca = (contents.settings.iter())
             .any(|(flag, value)| *flag == "peer-trusted-ca-file" && !value.is_empty());
         for unknown in contents.unknown {

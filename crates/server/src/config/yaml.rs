@@ -50,7 +50,11 @@ impl Yaml {
 
 /// The lines of a document's keys.
 #[derive(Debug, Default)]
-pub(super) struct KeyLines(Vec<KeyLine>);
+pub(super) struct KeyLines(
+    Vec<KeyLine>,
+    /// The keys of later documents, which set nothing.
+    Vec<KeyLine>,
+);
 
 #[derive(Debug)]
 struct KeyLine {
@@ -64,8 +68,13 @@ impl KeyLines {
     /// Finds the keys of a text, as far as it is valid.
     pub(super) fn of(text: &str) -> Self {
         let mut reader = Reader::new(text);
-        let _reported_by_parse = reader.document();
-        reader.keys
+        let mut is_valid = reader.document().is_ok();
+        let first = reader.keys.0.len();
+        while is_valid && matches!(reader.next(), Ok(Some(Event::DocumentEnd))) {
+            is_valid = reader.document().is_ok();
+        }
+        let later = reader.keys.0.split_off(first);
+        KeyLines(reader.keys.0, later)
     }
 
     /// Returns each key that its mapping has had before: the key above it, or itself at the top; the key, and its line.
@@ -77,6 +86,12 @@ impl KeyLines {
         again
             .map(|it| (top(it).unwrap_or(it).key.as_str(), it.key.as_str(), it.line))
             .collect()
+    }
+
+    /// Returns the top-level keys of later documents, with their lines.
+    pub(super) fn in_later_documents(&self) -> impl Iterator<Item = (&str, usize)> {
+        let top = self.1.iter().filter(|it| it.parent.is_none());
+        top.map(|it| (it.key.as_str(), it.line))
     }
 
     /// Returns the line of `section.key`. For a key that an alias has added, returns the line that defines it.

@@ -71,21 +71,24 @@ impl Secrets {
     }
 
     /// The certificates of the CAs for a port, in PEM format. Of the `previous` file, the CAs that belong to no secret are kept.
+    ///
+    /// Returns `None` if that file has content, and no CA of these secrets. Its readers must not begin to trust them.
     #[must_use]
-    pub fn ca_pem(&self, port: Port, previous: &str) -> String {
-        let is_foreign = |block: &&str| {
-            let der = CertificateDer::from_pem_slice(block.as_bytes());
-            der.is_ok_and(|it| {
-                !Certificate::names_in(&it)
-                    .common_name
-                    .starts_with(&port.ca_prefix())
-            })
+    pub fn ca_pem(&self, port: Port, previous: &str) -> Option<String> {
+        let name = |block: &str| {
+            let der = CertificateDer::from_pem_slice(block.as_bytes()).ok()?;
+            Some(Certificate::names_in(&der).common_name)
         };
-        let kept = previous
-            .split_inclusive("-----END CERTIFICATE-----")
-            .filter(is_foreign);
-        let blocks = self.of(port).iter().map(|it| it.pem.as_str()).chain(kept);
-        blocks.flat_map(|it| [it.trim(), "\n"]).collect()
+        let blocks = previous.split_inclusive("-----END CERTIFICATE-----");
+        let named = Vec::from_iter(blocks.filter_map(|it| Some((name(it)?, it))));
+        let is_own = named
+            .iter()
+            .any(|(name, _)| self.names(port).contains(name));
+        let kept = named
+            .iter()
+            .filter(|(name, _)| !name.starts_with(&port.ca_prefix()));
+        let blocks = (self.of(port).iter().map(|it| it.pem.as_str())).chain(kept.map(|it| it.1));
+        (is_own || previous.is_empty()).then(|| blocks.flat_map(|it| [it.trim(), "\n"]).collect())
     }
 
     /// The common names of these CAs. They identify the secrets, and reveal nothing about them.

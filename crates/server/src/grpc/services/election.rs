@@ -187,20 +187,28 @@ impl From<Status> for Ended {
 
 type Answers = mpsc::Sender<Result<LeaderResponse, Status>>;
 
-async fn send_leader(
-    answers: &Answers,
-    header: Option<ResponseHeader>,
-    kv: KeyValue,
-) -> Result<(), Ended> {
-    let response = LeaderResponse {
-        header,
-        kv: Some(kv),
-    };
-    answers.send(Ok(response)).await.map_err(|_| Ended)
+/// The client of `Observe`.
+struct Observer<'a> {
+    answers: &'a Answers,
+    may_read: &'a (dyn Fn(&[u8]) -> Result<(), Status> + Sync),
+}
+
+impl Observer<'_> {
+    /// Sends a value, unless the user has lost the right to read it.
+    async fn send(&self, header: Option<ResponseHeader>, kv: KeyValue) -> Result<(), Ended> {
+        (self.may_read)(&kv.key)?;
+        let response = LeaderResponse {
+            header,
+            kv: Some(kv),
+        };
+        self.answers.send(Ok(response)).await.map_err(|_| Ended)
+    }
 }
 
 /// Sends each leader and its proclaimed values, starting with the current one.
 async fn observe(client: &InternalClient, prefix: &Bytes, answers: &Answers) -> Result<(), Ended> {
+    let may_read = &client.read_check().await?;
+    let observer = &Observer { answers, may_read };
     loop {
         let found = client.range(lock_queue::holder(prefix)).await?;
         let (header, kv) = match found.kvs.into_iter().next() {
@@ -213,8 +221,8 @@ async fn observe(client: &InternalClient, prefix: &Bytes, answers: &Answers) -> 
         };
         let key = kv.key.clone();
         let revision = header.map_or(0, |header| header.revision);
-        send_leader(answers, header, kv).await?;
-        until_deleted(client, &key, revision + 1, answers).await?;
+        observer.send(header, kv).await?;
+        until_deleted(client, &key, revision + 1, observer).await?;
     }
 }
 
@@ -247,7 +255,7 @@ async fn until_deleted(
     client: &InternalClient,
     key: &[u8],
     revision: i64,
-    answers: &Answers,
+    observer: &Observer<'_>,
 ) -> Result<(), Ended> {
     let mut watcher = client
         .watch(key, &[], revision)
@@ -263,7 +271,7 @@ async fn until_deleted(
                     return Ok(());
                 }
                 if let Some(kv) = event.kv {
-                    send_leader(answers, Some(client.header(revision)), kv).await?;
+                    observer.send(Some(client.header(revision)), kv).await?;
                 }
             }
         }

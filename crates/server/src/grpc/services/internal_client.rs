@@ -212,8 +212,8 @@ impl InternalClient {
             .id)
     }
 
-    /// Watches a key, or the keys before `range_end`, from a revision on. Permission is checked once, as for a
-    /// client's watch.
+    /// Watches a key, or the keys before `range_end`, from a revision on. Permission is checked once, so an event
+    /// may reach the client only after a [`InternalClient::read_check`].
     ///
     /// # Errors
     /// Returns the service's error with code Unknown.

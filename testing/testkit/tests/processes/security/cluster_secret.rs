@@ -373,6 +373,9 @@ async fn cert_issue_replaces_only_its_own_files() {
         secret.display(),
         app.display()
     );
+    fs::write(app.join("ca.crt"), &company).expect("a file");
+    fails(command.clone(), "ca.crt is not from this cluster secret").await;
+    assert_eq!(cas(), company);
     fails(format!("{command} --member"), "--member needs --tls-san").await;
     fails(
         format!("{command} --tls-san=host"),
@@ -380,6 +383,6 @@ async fn cert_issue_replaces_only_its_own_files() {
     )
     .await;
     fs::write(&secret, new_secret().await).expect("a file");
-    fails(command, "is not from this cluster secret").await;
+    fails(command, "tls.crt is not from this cluster secret").await;
     assert_eq!(key(), second);
 }

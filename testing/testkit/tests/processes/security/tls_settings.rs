@@ -229,6 +229,13 @@ async fn tls_settings_that_a_config_file_would_ignore_refuse_the_start() {
         machine.write_file(scheme, text);
         machine.refuses(&file, &[], message).await;
     }
+    machine.write_file(
+        "http",
+        "---\npeer-transport-security: {client-cert-auth: true}",
+    );
+    machine
+        .refuses(&file, &[], "remove the line --- above it")
+        .await;
     machine.write_file("http", "");
     for flag in ["--client-cert-auth", "--cluster-secret-file"] {
         let arguments = words(&format!("--config-file=etcd.yml {flag}=true"));

@@ -2,12 +2,15 @@
 
 use ferrite_client::Client;
 use ferrite_proto::authpb::permission::Type;
+use ferrite_proto::v3electionpb::LeaderRequest;
+use ferrite_testkit::ServerKind::Ferrite;
 use ferrite_testkit::{Cluster, pb, requests};
 use tonic::{Code, Streaming};
 
 use super::auth::{
     add_role, add_user, change_password, enable, grant_role, login, permit, revoke_role,
 };
+use crate::proxies::grpc_proxy::Proxy;
 use crate::{beside_others, put};
 
 async fn watch(client: &Client, key: &str) -> Streaming<pb::WatchResponse> {
@@ -83,4 +86,40 @@ async fn a_watcher_ends_with_the_rights_of_its_user() {
     for ((stream, _), expected) in streams.iter_mut().zip(expected) {
         assert_eq!(next_event(stream).await, expected);
     }
+}
+
+#[tokio::test]
+async fn a_deleted_user_gets_nothing_from_a_proxy_or_an_election() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder()
+        .extra_args(&["--bcrypt-cost=4"])
+        .start()
+        .await;
+    let anybody = cluster.client(0);
+    for user in ["root", "deleted"] {
+        add_user(&anybody, user, "word").await.expect("a user");
+        grant_role(&anybody, user, "root").await.expect("a grant");
+    }
+    put(&anybody, "e/1", "first").await;
+    enable(&anybody).await.expect("authentication");
+    let directory = tempfile::tempdir().expect("a directory");
+    let proxy = Proxy::start(Ferrite, &directory, &[cluster.member(0).endpoint()], &[]).await;
+    let (root, deleted) = (proxy.client(), proxy.client());
+    root.login("root", "word").await.expect("a login");
+    deleted.login("deleted", "word").await.expect("a login");
+    let (mut kept, mut ended) = (watch(&root, "e/1").await, watch(&deleted, "e/1").await);
+    let observer = login(&cluster, 0, "deleted", "word").await;
+    let request = LeaderRequest { name: "e".into() };
+    let observed = observer.election().observe(request).await;
+    let mut observed = observed.expect("a stream").into_inner();
+    assert!(observed.message().await.expect("no error").is_some());
+
+    let deletion = pb::AuthUserDeleteRequest {
+        name: "deleted".into(),
+    };
+    root.auth().user_delete(deletion).await.expect("a deletion");
+    put(&root, "e/1", "second").await;
+    assert_eq!(next_event(&mut kept).await, Ok(1));
+    assert_ne!(next_event(&mut ended).await, Ok(1));
+    assert!(!matches!(observed.message().await, Ok(Some(_))));
 }
