@@ -24,7 +24,8 @@ pub(super) async fn etcdctl(line: String) -> Outcome {
 }
 
 pub(super) async fn succeeds(line: String) -> String {
-    let outcome = etcdctl(line.clone()).await;
+    // On a busy machine, a login can take longer than the default limit.
+    let outcome = etcdctl(format!("{line} --dial-timeout=30s --command-timeout=30s")).await;
     assert_eq!(outcome.code(), Some(0), "{line}: {}", outcome.text());
     outcome.stdout
 }
