@@ -353,6 +353,7 @@ impl GrpcMetrics {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::exposition::{Sample, Value};
 
     #[test]
     fn a_method_is_found_only_by_its_exact_path() {
@@ -372,27 +373,29 @@ mod tests {
     #[test]
     fn a_late_service_appears_after_its_first_call() {
         let calls = GrpcMetrics::default();
-        let text = |calls: &GrpcMetrics| {
+        let handled = |method: &str| -> Vec<Sample> {
             let mut page = MetricFamilies::new();
             calls.gather(&mut page);
-            page.text()
+            page.into_sorted()
+                .filter(|(family, _)| family.name == "grpc_server_handled_total")
+                .flat_map(|(_, samples)| samples)
+                .filter(|sample| sample.labels.contains(&("grpc_method", method.into())))
+                .collect()
         };
-        assert!(!text(&calls).contains("Lock"));
-        assert_eq!(
-            text(&calls)
-                .lines()
-                .filter(|line| line.contains("\"Put\"") && line.contains("_handled_"))
-                .count(),
-            17
-        );
+        assert_eq!((handled("Lock").len(), handled("Put").len()), (0, 17));
         let lock = calls.find("/v3lockpb.Lock/Lock").and_then(|n| calls.get(n));
         let lock = lock.expect("it is known");
         lock.started();
         lock.handled(1, None);
-        let text = text(&calls);
-        assert!(text.contains(
-            "grpc_server_handled_total{grpc_code=\"Canceled\",grpc_method=\"Lock\",grpc_service=\"v3lockpb.Lock\",grpc_type=\"unary\"} 1\n"
-        ));
-        assert!(!text.contains("grpc_code=\"OK\",grpc_method=\"Lock\""));
+        let canceled = Sample {
+            labels: vec![
+                ("grpc_code", "Canceled".into()),
+                ("grpc_method", "Lock".into()),
+                ("grpc_service", "v3lockpb.Lock".into()),
+                ("grpc_type", "unary".into()),
+            ],
+            value: Value::Number(1.0),
+        };
+        assert_eq!(handled("Lock"), [canceled]);
     }
 }

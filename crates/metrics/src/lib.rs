@@ -1,14 +1,13 @@
-//! The metrics of a member, and their output for Prometheus.
+//! The metrics of a member.
 //!
-//! Code that handles an event updates a field of [`Metrics`]. A scrape collects the values in [`MetricFamilies`] and
-//! formats them. [`table`] defines every family with its name, help text, type and buckets. An update needs only one
+//! Code that handles an event updates a field of [`Metrics`]. A scrape collects the values in [`MetricFamilies`], which
+//! the server formats. [`table`] defines every family with its name, help text, type and buckets. An update needs only one
 //! or two relaxed atomic operations on a cache line that no other busy thread writes: no lock and no lookup of label
 //! texts. This crate does not access clocks, files or sockets: durations are arguments.
 
 pub mod cells;
 pub mod exposition;
 pub mod grpc;
-mod proto;
 pub mod table;
 
 pub use cells::{Counter, Gauge, Histogram, LabelMap, MetricVec, ShardedCounter};

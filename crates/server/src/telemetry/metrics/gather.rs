@@ -384,7 +384,7 @@ mod tests {
         let shown = |seen: &PeerStats| {
             let mut page = MetricFamilies::new();
             peer(&mut page, "1", seen);
-            let text = page.text();
+            let text = super::super::format::text(page).expect("text");
             let lines = text.lines().filter(|line| !line.starts_with('#'));
             lines.map(str::to_owned).collect::<Vec<_>>()
         };

@@ -4,6 +4,7 @@
 //! that requests need while it writes the response.
 
 mod certificates;
+mod format;
 mod gather;
 mod process;
 mod respond;

@@ -3,13 +3,15 @@
 use std::io::Write as _;
 
 use ::http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE};
-use ::http::{HeaderMap, HeaderName, HeaderValue, Response};
+use ::http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use bytes::Bytes;
 use ferrite_metrics::{MetricFamilies, Metrics};
 use ferrite_node::Node;
 use ferrite_supervisor::Supervisor;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+
+use super::format;
 
 /// Content type of the binary format.
 const PROTO_TYPE: &str = "application/vnd.google.protobuf";
@@ -27,23 +29,6 @@ enum Format {
     Binary,
 }
 
-/// Counts a scrape while it is processed.
-struct Scrape<'a>(&'a Metrics);
-
-impl<'a> Scrape<'a> {
-    fn begin(metrics: &'a Metrics) -> Self {
-        metrics.scrapes_in_flight.add(1);
-        Scrape(metrics)
-    }
-}
-
-impl Drop for Scrape<'_> {
-    fn drop(&mut self) {
-        self.0.scrapes_in_flight.add(-1);
-        self.0.scrapes.inc(&["200"]);
-    }
-}
-
 /// Responds to a scrape. Accepts any HTTP method.
 pub fn respond(supervisor: &Supervisor, node: &Node, headers: &HeaderMap) -> Response<Bytes> {
     respond_with(node.metrics(), headers, || super::gather(supervisor, node))
@@ -55,12 +40,22 @@ pub fn respond_with(
     headers: &HeaderMap,
     page: impl FnOnce() -> MetricFamilies,
 ) -> Response<Bytes> {
-    let _scrape = Scrape::begin(metrics);
-    let page = page();
+    metrics.scrapes_in_flight.add(1);
+    let response = formatted(page(), headers).unwrap_or_else(|error| {
+        let mut response = Response::new(Bytes::from(error.to_string()));
+        *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+        response
+    });
+    metrics.scrapes_in_flight.add(-1);
+    metrics.scrapes.inc(&[response.status().as_str()]);
+    response
+}
+
+fn formatted(page: MetricFamilies, headers: &HeaderMap) -> prometheus::Result<Response<Bytes>> {
     let (form, escaping) = form(headers);
     let body = match form {
-        Format::Text => page.text().into_bytes(),
-        Format::Binary => page.protobuf(),
+        Format::Text => format::text(page)?.into_bytes(),
+        Format::Binary => format::protobuf(page)?,
     };
     let kind = match form {
         Format::Text => format!("text/plain; version={TEXT_VERSION}; charset=utf-8"),
@@ -77,7 +72,7 @@ pub fn respond_with(
     if is_compressed {
         headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     }
-    response
+    Ok(response)
 }
 
 /// Compresses the body. Writing to memory cannot fail; if it did, the body would be sent uncompressed.
