@@ -61,13 +61,6 @@ pub mod mvccpb {
     include!("gen/mvccpb.rs");
 }
 
-/// Spans for an OpenTelemetry collector.
-pub mod opentelemetry_proto_collector_trace_v1 {
-    include!("gen/opentelemetry_proto_collector_trace_v1.rs");
-    #[cfg(feature = "grpc")]
-    include!("gen/opentelemetry_proto_collector_trace_v1.grpc.rs");
-}
-
 /// Raft messages, log entries and state.
 pub mod raftpb {
     include!("gen/raftpb.rs");

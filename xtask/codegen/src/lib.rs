@@ -21,7 +21,6 @@ pub const PACKAGES: &[&str] = &[
     "leasepb",
     "membershippb",
     "mvccpb",
-    "opentelemetry.proto.collector.trace.v1",
     "raftpb",
     "snappb",
     "v3electionpb",

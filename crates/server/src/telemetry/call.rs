@@ -73,8 +73,7 @@ impl MessageScanner {
 pub struct ObservedCall {
     /// Records nothing after the end.
     record: CallRecord,
-    /// Boxed, because few calls have one.
-    span: Option<Box<Span>>,
+    span: Option<Span>,
     /// Bytes of a unary response, which the record counts at the end.
     unary_bytes: u64,
 }
@@ -96,7 +95,7 @@ impl ObservedCall {
         });
         let call = ObservedCall {
             record,
-            span: span.map(Box::new),
+            span,
             unary_bytes: 0,
         };
         (call, request)

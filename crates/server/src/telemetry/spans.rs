@@ -1,7 +1,7 @@
 //! Distributed tracing: decides which requests are traced, and creates their spans.
 //!
-//! If tracing is disabled or a request is not sampled, there is no span and nothing is allocated. A span is passed to
-//! the exporter (`export`) when it is dropped. Nothing here waits for the collector.
+//! OpenTelemetry's SDK reads `traceparent`, samples and records. If tracing is disabled or a request is not sampled, there is no
+//! span. A span enters the `queue` when it is dropped, and `export` sends it. Nothing here waits for the collector.
 
 mod collector;
 mod export;
@@ -11,30 +11,27 @@ use std::cell::RefCell;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
 
-use ferrite_proto::opentelemetry_proto_collector_trace_v1 as otlp;
 use futures_util::future::Either;
-use http::HeaderMap;
-use otlp::any_value::Value;
+use http::{HeaderMap, HeaderName};
+use opentelemetry::propagation::{Extractor, TextMapPropagator};
+use opentelemetry::trace::{
+    Span as _, SpanBuilder, SpanKind, Status, TraceContextExt, TracerProvider,
+};
+use opentelemetry::{Context, KeyValue};
+use opentelemetry_sdk::propagation::TraceContextPropagator;
+use opentelemetry_sdk::trace::{self as sdk, Sampler, SdkTracer, SdkTracerProvider};
 
-use crate::config::spans::{CallAttributes, Settings};
+use crate::config::spans::{CallAttributes, PER_MILLION, Settings};
 use export::ExportThread;
+use queue::{Enqueue, SpanQueue};
 
-/// Span kind of a request that this server received.
-const KIND_SERVER: i32 = 2;
-/// Span kind of a step within a request.
-const KIND_INTERNAL: i32 = 1;
-/// Maximum length of `tracestate` in bytes; a longer one is ignored.
-const STATE_BYTES_MAX: usize = 512;
+/// Maximum length of `traceparent` and `tracestate` in bytes; a longer one is ignored. Every span has a copy of the state.
+const HEADER_BYTES_MAX: usize = 512;
 /// Maximum number of key bytes in an attribute. Spans wait in a queue, and a key can be larger than a megabyte.
 const KEY_BYTES_MAX: usize = 4_096;
-/// The "sampled" flag of `traceparent`.
-const SAMPLED: u32 = 1;
-/// OTLP span flag: it is known whether the parent span is remote.
-const PARENT_KNOWN: u32 = 0x100;
-/// OTLP span flag: the parent span is remote.
-const PARENT_REMOTE: u32 = 0x200;
+/// Name of a span that is not exported.
+const DISCARDED: &str = "";
 
 /// Whether any tracer was started. Checked first, so that events cost nothing without tracing.
 static ENABLED: AtomicBool = AtomicBool::new(false);
@@ -45,33 +42,39 @@ tokio::task_local! {
 
 /// Decides which requests are traced, and exports their spans.
 pub struct Tracer {
+    sdk: SdkTracer,
     exporter: ExportThread,
     call_attributes: CallAttributes,
-    /// Requests without a parent are sampled if 63 bits of their trace ID, read as a number, are below this bound.
-    trace_id_bound: u64,
+    /// Whether requests without a parent can be sampled.
+    samples_roots: bool,
 }
 
 /// Identifies a span within its trace.
 #[derive(Clone)]
 pub struct SpanContext {
     tracer: Arc<Tracer>,
-    trace: [u8; 16],
-    span: [u8; 8],
-    state: Arc<str>,
+    context: Context,
 }
 
 /// An open span, which ends when it is dropped.
 pub struct Span {
-    context: SpanContext,
-    /// `None` after the span was discarded.
-    data: Option<otlp::Span>,
+    tracer: Arc<Tracer>,
+    /// Boxed, because every call has space for a span, and few calls have one.
+    sdk: Box<sdk::Span>,
 }
 
-/// The caller's span, from the `traceparent` header.
-struct Parent {
-    trace: [u8; 16],
-    span: [u8; 8],
-    sampled: bool,
+/// The headers of a request, as the SDK reads them.
+struct Headers<'a>(&'a HeaderMap);
+
+impl Extractor for Headers<'_> {
+    fn get(&self, key: &str) -> Option<&str> {
+        let value = self.0.get(key)?.to_str().ok();
+        value.filter(|value| value.len() <= HEADER_BYTES_MAX)
+    }
+
+    fn keys(&self) -> Vec<&str> {
+        self.0.keys().map(HeaderName::as_str).collect()
+    }
 }
 
 impl Tracer {
@@ -81,48 +84,41 @@ impl Tracer {
     /// Fails if the thread cannot be created.
     pub fn start(settings: &Settings) -> std::io::Result<Arc<Self>> {
         ENABLED.store(true, Ordering::Relaxed);
+        let queue = Arc::new(SpanQueue::default());
+        let rate = f64::from(settings.rate_per_million) / PER_MILLION as f64;
+        let roots = Sampler::TraceIdRatioBased(rate);
+        let provider = SdkTracerProvider::builder()
+            .with_sampler(Sampler::ParentBased(Box::new(roots)))
+            .with_span_processor(Enqueue(Arc::clone(&queue)))
+            .build();
         Ok(Arc::new(Tracer {
-            exporter: ExportThread::start(settings)?,
+            // The exporter sets the resource and the instrumentation scopes.
+            sdk: provider.tracer("etcd"),
+            exporter: ExportThread::start(settings, queue)?,
             call_attributes: settings.call_attributes,
-            trace_id_bound: bound(settings.rate_per_million),
+            samples_roots: settings.rate_per_million > 0,
         }))
     }
 
     /// Starts the span of a request with these headers, if it is sampled.
     pub fn start_request(self: &Arc<Self>, headers: &HeaderMap, path: &str) -> Option<Span> {
-        let parent = headers
-            .get("traceparent")
-            .and_then(|value| parse_parent(value.as_bytes()));
-        let trace = match &parent {
-            Some(parent) if !parent.sampled => return None,
-            Some(parent) => parent.trace,
-            None if self.trace_id_bound == 0 => return None,
-            None => {
-                let trace: [u8; 16] = random()?;
-                let [.., a, b, c, d, e, f, g, h] = trace;
-                if u64::from_be_bytes([a, b, c, d, e, f, g, h]) >> 1 >= self.trace_id_bound {
-                    return None;
-                }
-                trace
-            }
-        };
-        let state = headers
-            .get("tracestate")
-            .filter(|_| parent.is_some())
-            .and_then(|value| value.to_str().ok())
-            .filter(|state| state.len() <= STATE_BYTES_MAX)
-            .unwrap_or_default();
-        let context = SpanContext {
-            tracer: Arc::clone(self),
-            trace,
-            span: random()?,
-            state: Arc::from(state),
-        };
-        let remote = if parent.is_some() { PARENT_REMOTE } else { 0 };
+        if !self.samples_roots && !headers.contains_key("traceparent") {
+            return None;
+        }
+        let parent = TraceContextPropagator::new().extract(&Headers(headers));
+        // Only a sampled request pays for its name and attributes.
+        let builder = SpanBuilder::from_name(DISCARDED).with_kind(SpanKind::Server);
+        let mut span = builder.start_with_context(&self.sdk, &parent);
+        if !span.is_recording() {
+            return None;
+        }
         let name = path.strip_prefix('/').unwrap_or(path);
-        let attributes = call_attributes(self.call_attributes, name);
-        let above = parent.map(|parent| parent.span);
-        Some(context.begin(name, KIND_SERVER, above, remote, attributes))
+        span.update_name(name.to_owned());
+        span.set_attributes(call_attributes(self.call_attributes, name));
+        Some(Span {
+            tracer: Arc::clone(self),
+            sdk: Box::new(span),
+        })
     }
 
     /// Exports the remaining spans, within a time limit, and stops the export thread.
@@ -132,85 +128,49 @@ impl Tracer {
 }
 
 impl SpanContext {
-    fn begin(
-        &self,
-        name: &str,
-        kind: i32,
-        parent: Option<[u8; 8]>,
-        remote: u32,
-        attributes: Vec<otlp::KeyValue>,
-    ) -> Span {
+    /// Starts a span for a step within this one.
+    pub fn child(&self, name: &'static str, attributes: Vec<KeyValue>) -> Span {
+        let builder = SpanBuilder::from_name(name).with_attributes(attributes);
         Span {
-            context: self.clone(),
-            data: Some(otlp::Span {
-                trace_id: self.trace.to_vec().into(),
-                span_id: self.span.to_vec().into(),
-                trace_state: self.state.to_string(),
-                parent_span_id: parent.map(|span| span.to_vec()).unwrap_or_default().into(),
-                name: name.to_owned(),
-                kind,
-                start_time_unix_nano: now(),
-                end_time_unix_nano: 0,
-                attributes,
-                events: Vec::new(),
-                status: None,
-                flags: SAMPLED | PARENT_KNOWN | remote,
-            }),
+            tracer: Arc::clone(&self.tracer),
+            sdk: Box::new(builder.start_with_context(&self.tracer.sdk, &self.context)),
         }
-    }
-
-    /// Starts a span for a step within this one. `None` if the system returns no random bytes.
-    pub fn child(&self, name: &str, attributes: Vec<otlp::KeyValue>) -> Option<Span> {
-        let context = SpanContext {
-            span: random()?,
-            ..self.clone()
-        };
-        Some(context.begin(name, KIND_INTERNAL, Some(self.span), 0, attributes))
     }
 }
 
 impl Span {
     /// Returns the context for child spans.
     pub fn context(&self) -> SpanContext {
-        self.context.clone()
-    }
-
-    fn event(&mut self, name: &str, attributes: Vec<otlp::KeyValue>) {
-        if let Some(data) = &mut self.data {
-            data.events.push(otlp::span::Event {
-                time_unix_nano: now(),
-                name: name.to_owned(),
-                attributes,
-            });
+        SpanContext {
+            tracer: Arc::clone(&self.tracer),
+            context: Context::new().with_remote_span_context(self.sdk.span_context().clone()),
         }
     }
 
     /// Records an error as an event.
     pub fn record_error(&mut self, message: &str) {
-        self.event("exception", vec![text("exception.message", message)]);
+        let attributes = vec![text("exception.message", message)];
+        self.sdk.add_event("exception", attributes);
     }
 
     /// Records the gRPC status code of the call.
     pub(super) fn status(&mut self, code: i64, message: &str) {
-        let Some(data) = &mut self.data else { return };
-        if self.context.tracer.call_attributes != CallAttributes::Current {
-            data.attributes.push(number("rpc.grpc.status_code", code));
+        let span = &mut self.sdk;
+        if self.tracer.call_attributes != CallAttributes::Current {
+            span.set_attribute(number("rpc.grpc.status_code", code));
         }
         let name = status_name(code);
-        data.attributes.push(text("rpc.response.status_code", name));
+        span.set_attribute(text("rpc.response.status_code", name));
         // Codes that mean a server error, as in etcd's instrumentation.
         if matches!(code, 2 | 4 | 12 | 13 | 14 | 15) {
-            data.attributes.push(text("error.type", name));
-            data.status = Some(otlp::Status {
-                code: 2,
-                message: message.to_owned(),
-            });
+            span.set_attribute(text("error.type", name));
+            span.set_status(Status::error(message.to_owned()));
         }
     }
 
     /// Drops the span without exporting it.
     pub fn discard(mut self) {
-        self.data = None;
+        self.sdk.update_name(DISCARDED);
     }
 }
 
@@ -218,14 +178,14 @@ impl Span {
 #[inline]
 pub fn child_of<T>(
     request: &tonic::Request<T>,
-    name: &str,
-    attributes: impl FnOnce(&T) -> Vec<otlp::KeyValue>,
+    name: &'static str,
+    attributes: impl FnOnce(&T) -> Vec<KeyValue>,
 ) -> Option<Span> {
     if !ENABLED.load(Ordering::Relaxed) {
         return None;
     }
     let parent = request.extensions().get::<SpanContext>()?;
-    parent.child(name, attributes(request.get_ref()))
+    Some(parent.child(name, attributes(request.get_ref())))
 }
 
 /// Runs a call in its span, if it has one. The span ends with the call, and records its [`event`]s and its error.
@@ -245,26 +205,17 @@ where
     })))
 }
 
-impl Drop for Span {
-    fn drop(&mut self) {
-        if let Some(mut data) = self.data.take() {
-            data.end_time_unix_nano = now();
-            self.context.tracer.exporter.push(data);
-        }
-    }
-}
-
 /// Records an event in the current span, if there is one.
-pub fn event(name: &str) {
+pub fn event(name: &'static str) {
     if !ENABLED.load(Ordering::Relaxed) {
         return;
     }
     // This fails if the request is not traced.
-    let _untraced = CURRENT.try_with(|span| span.borrow_mut().event(name, Vec::new()));
+    let _untraced = CURRENT.try_with(|span| span.borrow_mut().sdk.add_event(name, Vec::new()));
 }
 
 /// Returns the attributes of a call that are known at its start. `name` is `service/method`.
-fn call_attributes(names: CallAttributes, name: &str) -> Vec<otlp::KeyValue> {
+fn call_attributes(names: CallAttributes, name: &str) -> Vec<KeyValue> {
     let mut attributes = Vec::with_capacity(7);
     if names != CallAttributes::Current {
         attributes.push(text("rpc.system", "grpc"));
@@ -308,89 +259,30 @@ fn status_name(code: i64) -> &'static str {
     known.unwrap_or(&"UNKNOWN")
 }
 
-fn bound(rate_per_million: u32) -> u64 {
-    let most = 1_u128 << 63;
-    let share = most * u128::from(rate_per_million) / 1_000_000;
-    u64::try_from(share).unwrap_or(u64::MAX)
-}
-
-fn now() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    u64::try_from(since.unwrap_or_default().as_nanos()).unwrap_or(u64::MAX)
-}
-
-fn random<const N: usize>() -> Option<[u8; N]> {
-    let mut bytes = [0; N];
-    getrandom::fill(&mut bytes).ok()?;
-    Some(bytes)
-}
-
-fn hex<const N: usize>(digits: &[u8]) -> Option<[u8; N]> {
-    let digit = |byte: u8| match byte {
-        b'0'..=b'9' => Some(byte - b'0'),
-        b'a'..=b'f' => Some(byte - b'a' + 10),
-        _ => None,
-    };
-    let mut bytes = [0; N];
-    if digits.len() != 2 * N {
-        return None;
-    }
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks(2)) {
-        let [high, low] = pair else { return None };
-        *byte = digit(*high)? << 4 | digit(*low)?;
-    }
-    Some(bytes)
-}
-
-/// Parses `00-<32 digits>-<16 digits>-<2 digits>`. Later versions may append more fields.
-fn parse_parent(value: &[u8]) -> Option<Parent> {
-    let mut parts = value.splitn(5, |byte| *byte == b'-');
-    let version: [u8; 1] = hex(parts.next()?)?;
-    let trace = hex(parts.next()?)?;
-    let span = hex(parts.next()?)?;
-    let flags: [u8; 1] = hex(parts.next()?)?;
-    let more = parts.next().is_some();
-    if version == [0xff] || (version == [0] && more) || trace == [0; 16] || span == [0; 8] {
-        return None;
-    }
-    Some(Parent {
-        trace,
-        span,
-        sampled: flags[0] & 1 == 1,
-    })
-}
-
-fn attribute(key: &str, value: Value) -> otlp::KeyValue {
-    otlp::KeyValue {
-        key: key.to_owned(),
-        value: Some(otlp::AnyValue { value: Some(value) }),
-    }
-}
-
 /// Creates a text attribute.
-pub fn text(key: &str, value: &str) -> otlp::KeyValue {
-    attribute(key, Value::StringValue(value.to_owned()))
+pub fn text(key: &'static str, value: &str) -> KeyValue {
+    KeyValue::new(key, value.to_owned())
 }
 
 /// Creates an attribute from a key. Replaces invalid UTF-8 and truncates long keys.
-pub fn bytes(key: &str, value: &[u8]) -> otlp::KeyValue {
+pub fn bytes(key: &'static str, value: &[u8]) -> KeyValue {
     let value = value.get(..KEY_BYTES_MAX).unwrap_or(value);
     text(key, &String::from_utf8_lossy(value))
 }
 
 /// Creates an integer attribute.
-pub fn number(key: &str, value: i64) -> otlp::KeyValue {
-    attribute(key, Value::IntValue(value))
+pub fn number(key: &'static str, value: i64) -> KeyValue {
+    KeyValue::new(key, value)
 }
 
 /// Creates an attribute from a length.
-pub fn length(key: &str, value: usize) -> otlp::KeyValue {
+pub fn length(key: &'static str, value: usize) -> KeyValue {
     number(key, i64::try_from(value).unwrap_or(i64::MAX))
 }
 
 /// Creates a boolean attribute.
-pub fn flag(key: &str, value: bool) -> otlp::KeyValue {
-    attribute(key, Value::BoolValue(value))
+pub fn flag(key: &'static str, value: bool) -> KeyValue {
+    KeyValue::new(key, value)
 }
 
 #[cfg(test)]
@@ -398,28 +290,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_valid_traceparent_is_accepted() {
-        let good = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-        let parent = parse_parent(good.as_bytes()).expect("good");
-        assert!(parent.sampled);
-        assert_eq!(parent.trace[..2], [0x0a, 0xf7]);
-        assert_eq!(parent.span[7], 0x31);
-        let later = format!("01{}-more", &good[2..]);
-        assert!(parse_parent(later.as_bytes()).is_some());
-        let unsampled = good.replace("-01", "-00");
-        assert!(!parse_parent(unsampled.as_bytes()).expect("good").sampled);
-        for bad in [
-            String::new(),
-            "00".into(),
-            format!("ff{}", &good[2..]),
-            format!("{good}-more"),
-            good.to_uppercase(),
-            good.replace("0af7651916cd43dd8448eb211c80319c", &"0".repeat(32)),
-            good.replace("b7ad6b7169203331", &"0".repeat(16)),
-            good.replace("b7ad6b7169203331", "b7ad"),
-        ] {
-            assert!(parse_parent(bad.as_bytes()).is_none(), "{bad}");
-        }
+    fn a_long_tracestate_is_ignored() {
+        let state = |members: usize| {
+            let parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+            let member = |n| format!("v{n}={}", "x".repeat(200));
+            let state: Vec<String> = (0..members).map(member).collect();
+            let mut headers = HeaderMap::new();
+            headers.insert("traceparent", parent.parse().expect("text"));
+            headers.insert("tracestate", state.join(",").parse().expect("text"));
+            let parent = TraceContextPropagator::new().extract(&Headers(&headers));
+            let parent = parent.span().span_context().clone();
+            (parent.is_sampled(), parent.trace_state().header().len())
+        };
+        assert_eq!([state(2), state(3)], [(true, 407), (true, 0)]);
     }
 
     #[test]
@@ -427,12 +310,7 @@ mod tests {
         let keys = |names| -> Vec<(String, String)> {
             let attributes = call_attributes(names, "etcdserverpb.KV/Put").into_iter();
             attributes
-                .map(
-                    |attribute| match attribute.value.and_then(|value| value.value) {
-                        Some(Value::StringValue(value)) => (attribute.key, value),
-                        other => panic!("{other:?}"),
-                    },
-                )
+                .map(|attribute| (attribute.key.to_string(), attribute.value.to_string()))
                 .collect()
         };
         let owned = |pairs: &[(&str, &str)]| -> Vec<(String, String)> {
@@ -459,12 +337,5 @@ mod tests {
             (status_name(14), status_name(99)),
             ("UNAVAILABLE", "UNKNOWN")
         );
-    }
-
-    #[test]
-    fn the_sampling_rate_is_a_fraction_of_all_traces() {
-        assert_eq!(bound(0), 0);
-        assert_eq!(bound(500_000), 1 << 62);
-        assert_eq!(bound(1_000_000), 1 << 63);
     }
 }

@@ -1,90 +1,103 @@
 //! Distributed tracing: which spans a collector gets for which requests. A missing or faulty collector must not
 //! affect requests.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use ferrite_client::pb;
-use ferrite_proto::opentelemetry_proto_collector_trace_v1 as otlp;
 use ferrite_testkit::{Cluster, Ports, WAIT_TIMEOUT, eventually, requests};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use hyper_util::service::TowerToHyperService;
-use otlp::any_value::Value;
-use otlp::trace_service_server::{TraceService, TraceServiceServer};
+use opentelemetry_proto::tonic::collector::trace::v1::{
+    ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse,
+};
+use opentelemetry_proto::tonic::common::v1::any_value::Value;
+use opentelemetry_proto::tonic::trace::v1 as otlp;
 use prost::Message;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::net::TcpListener;
 use tonic::{Request, Response, Status};
+use tonic_prost::ProstCodec;
 
-/// The received resources with their spans.
+type Answer = Result<ExportTraceServiceResponse, Status>;
+
+/// A collector for OTLP over gRPC.
 #[derive(Clone, Default)]
-struct Collector(Arc<Mutex<Vec<otlp::ResourceSpans>>>);
-
-/// A collector that rejects one span of each export.
-#[derive(Clone)]
-struct Picky;
-
-#[tonic::async_trait]
-impl TraceService for Picky {
-    async fn export(
-        &self,
-        _: Request<otlp::ExportTraceServiceRequest>,
-    ) -> Result<Response<otlp::ExportTraceServiceResponse>, Status> {
-        Ok(Response::new(otlp::ExportTraceServiceResponse {
-            partial_success: Some(otlp::ExportTracePartialSuccess {
-                rejected_spans: 1,
-                error_message: "too old".to_owned(),
-            }),
-        }))
-    }
+struct Collector {
+    /// The resources with their spans, whatever the answer was.
+    received: Arc<Mutex<Vec<otlp::ResourceSpans>>>,
+    /// The answers to the first exports. Later exports succeed.
+    answers: Arc<Mutex<VecDeque<Answer>>>,
 }
 
-#[tonic::async_trait]
-impl TraceService for Collector {
-    async fn export(
-        &self,
-        request: Request<otlp::ExportTraceServiceRequest>,
-    ) -> Result<Response<otlp::ExportTraceServiceResponse>, Status> {
+impl tonic::server::UnaryService<ExportTraceServiceRequest> for Collector {
+    type Response = ExportTraceServiceResponse;
+    type Future = std::future::Ready<Result<Response<Self::Response>, Status>>;
+
+    fn call(&mut self, request: Request<ExportTraceServiceRequest>) -> Self::Future {
+        assert_eq!(request.metadata().get("tenant").expect("a header"), "a b");
         let arrived = request.into_inner().resource_spans;
-        self.0
-            .lock()
-            .expect("nobody panics with it")
-            .extend(arrived);
-        Ok(Response::new(otlp::ExportTraceServiceResponse::default()))
+        self.received.lock().expect("a lock").extend(arrived);
+        let answer = self.answers.lock().expect("a lock").pop_front();
+        let answer = answer.unwrap_or_else(|| Ok(Default::default()));
+        std::future::ready(answer.map(Response::new))
     }
 }
 
-/// Starts a collector at an address, and returns the address.
-async fn serve(address: &str, collector: impl TraceService + Clone) -> String {
-    let listener = tokio::net::TcpListener::bind(address)
-        .await
-        .expect("a port");
+async fn listen(address: &str) -> (TcpListener, String) {
+    let listener = TcpListener::bind(address).await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
-    let service = TraceServiceServer::new(collector);
-    tokio::spawn(async move {
-        loop {
-            let (socket, _) = listener.accept().await.expect("a connection");
-            let service = TowerToHyperService::new(service.clone());
-            tokio::spawn(async move {
-                let served = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
-                    .serve_connection(TokioIo::new(socket), service)
-                    .await;
-                drop(served);
-            });
-        }
-    });
-    address
+    (listener, address)
 }
 
 impl Collector {
+    fn answering(answers: impl IntoIterator<Item = Answer>) -> Self {
+        Collector {
+            answers: Arc::new(Mutex::new(answers.into_iter().collect())),
+            ..Collector::default()
+        }
+    }
+
     /// Starts this collector on a free port, and returns its address.
     async fn start(&self) -> String {
-        serve("127.0.0.1:0", self.clone()).await
+        let (listener, address) = listen("127.0.0.1:0").await;
+        self.accept(listener);
+        address
+    }
+
+    fn accept(&self, listener: TcpListener) {
+        let collector = self.clone();
+        tokio::spawn(async move {
+            loop {
+                collector.serve(listener.accept().await.expect("a connection").0);
+            }
+        });
+    }
+
+    fn serve(&self, socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
+        let collector = self.clone();
+        let service = hyper::service::service_fn(move |request: http::Request<Incoming>| {
+            let path = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
+            assert_eq!(request.uri().path(), path);
+            let collector = collector.clone();
+            async move {
+                let mut server = tonic::server::Grpc::new(ProstCodec::default());
+                Ok::<_, hyper::Error>(server.unary(collector, request).await)
+            }
+        });
+        let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+        tokio::spawn(server.serve_connection(TokioIo::new(socket), service));
+    }
+
+    fn received(&self) -> Vec<otlp::ResourceSpans> {
+        self.received.lock().expect("a lock").clone()
     }
 
     fn spans(&self) -> Vec<otlp::Span> {
-        let all = self.0.lock().expect("nobody panics with it");
+        let all = self.received();
         all.iter()
             .flat_map(|resource| &resource.scope_spans)
             .flat_map(|scope| scope.spans.clone())
@@ -137,7 +150,7 @@ fn attributes(span: &otlp::Span) -> Vec<(String, String)> {
                 Some(Value::StringValue(text)) => format!("{text:?}"),
                 Some(Value::IntValue(number)) => number.to_string(),
                 Some(Value::BoolValue(flag)) => flag.to_string(),
-                None => String::new(),
+                other => panic!("{other:?}"),
             };
             (attribute.key.clone(), value)
         })
@@ -162,6 +175,7 @@ async fn cluster(address: &str, rate: u32) -> Cluster {
         ])
         // A member that waited for a silent collector would hang.
         .variable("OTEL_EXPORTER_OTLP_TIMEOUT", "3600000")
+        .variable("OTEL_EXPORTER_OTLP_HEADERS", "tenant=a%20b")
         .start()
         .await
 }
@@ -296,7 +310,7 @@ async fn every_kind_of_request_has_its_spans() {
     );
     let step = collector.span(trace(1), "put").await;
     assert_eq!(step.parent_span_id, call.span_id);
-    assert_eq!(step.kind, 1);
+    assert_eq!((step.kind, step.flags), (1, 0x101));
     assert_attributes(&step, &[("key", "\"k\"")]);
     let events: Vec<&str> = step.events.iter().map(|event| &*event.name).collect();
     assert_eq!(events, ["Send raft proposal", "Receive raft result"]);
@@ -377,7 +391,7 @@ async fn every_kind_of_request_has_its_spans() {
     );
     collector.span(trace(11), "etcdserverpb.Watch/Watch").await;
 
-    let all = collector.0.lock().expect("nobody panics with it").clone();
+    let all = collector.received();
     for resource in &all {
         let about = resource.resource.as_ref().expect("a resource");
         let about: Vec<&str> = about.attributes.iter().map(|one| &*one.key).collect();
@@ -391,6 +405,24 @@ async fn every_kind_of_request_has_its_spans() {
             span.name
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rejected_watcher_has_no_span() {
+    let collector = Collector::default();
+    let cluster = cluster(&collector.start().await, 0).await;
+    let client = cluster.client(0);
+    let empty = tokio_stream::iter([requests::create_watch(pb::WatchCreateRequest {
+        key: "b".into(),
+        range_end: "a".into(),
+        ..Default::default()
+    })]);
+    let watch = client.watch().watch(traced(empty, 1, true)).await;
+    let mut watch = watch.expect("a stream").into_inner();
+    assert!(watch.message().await.expect("read").expect("one").canceled);
+    drop(watch);
+    collector.span(trace(1), "etcdserverpb.Watch/Watch").await;
+    assert_eq!(collector.spans().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -429,11 +461,10 @@ async fn root_spans_are_sampled_at_the_configured_rate() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_collector_that_does_not_answer_delays_no_request() {
     // One collector refuses connections, the other accepts them and never responds.
-    let silent = tokio::net::TcpListener::bind("127.0.0.1:0")
-        .await
-        .expect("a port");
-    let address = silent.local_addr().expect("an address").to_string();
-    for (address, told) in [("127.0.0.1:1", true), (address.as_str(), false)] {
+    let mut ports = Ports::default();
+    let closed = format!("127.0.0.1:{}", ports.take());
+    let (_silent, open) = listen("127.0.0.1:0").await;
+    for (address, told) in [(&closed, true), (&open, false)] {
         let cluster = cluster(address, 1_000_000).await;
         let client = cluster.client(0);
         for _ in 0..3_000 {
@@ -470,7 +501,7 @@ async fn spans_wait_for_a_collector_that_starts_later() {
     let text = "spans wait, because they cannot be sent to the collector";
     member.wait_for_log(text, WAIT_TIMEOUT).await;
     let collector = Collector::default();
-    serve(&address, collector.clone()).await;
+    collector.accept(listen(&address).await.0);
     collector.span(trace(1), "etcdserverpb.KV/Put").await;
     let text = "spans are sent to the collector again";
     member.wait_for_log(text, WAIT_TIMEOUT).await;
@@ -478,7 +509,12 @@ async fn spans_wait_for_a_collector_that_starts_later() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejected_spans_are_logged_with_the_reason() {
-    let address = serve("127.0.0.1:0", Picky).await;
+    let partial_success = Some(ExportTracePartialSuccess {
+        rejected_spans: 1,
+        error_message: "too old".to_owned(),
+    });
+    let collector = Collector::answering([Ok(ExportTraceServiceResponse { partial_success })]);
+    let address = collector.start().await;
     let cluster = cluster(&address, 0).await;
     let put = traced(put_request(), 1, true);
     cluster.client(0).kv().put(put).await.expect("a put");
@@ -488,14 +524,43 @@ async fn rejected_spans_are_logged_with_the_reason() {
     assert!(member.logs("\"spans\":1,"));
 }
 
+/// The connection breaks during the first export. Then the collector is unavailable, and then it refuses the batch.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_is_sent_again_until_the_collector_refuses_it() {
+    let (listener, address) = listen("127.0.0.1:0").await;
+    let cluster = cluster(&address, 0).await;
+    let client = cluster.client(0);
+    let put = |number| traced(put_request(), number, true);
+    client.kv().put(put(1)).await.expect("a put");
+    let read_export = async {
+        let (mut socket, _) = listener.accept().await.expect("a connection");
+        let mut bytes = Vec::new();
+        while !String::from_utf8_lossy(&bytes).contains("service.name") {
+            assert_ne!(socket.read_buf(&mut bytes).await.expect("bytes"), 0);
+        }
+    };
+    let read = tokio::time::timeout(WAIT_TIMEOUT, read_export).await;
+    read.expect("an export");
+    let answers = [
+        Status::unavailable("later"),
+        Status::permission_denied("no entry"),
+    ];
+    let collector = Collector::answering(answers.map(Err));
+    collector.accept(listener);
+    let text = "the collector rejected them: PermissionDenied: no entry";
+    cluster.member(0).wait_for_log(text, WAIT_TIMEOUT).await;
+    client.kv().put(put(2)).await.expect("a put");
+    collector.span(trace(2), "etcdserverpb.KV/Put").await;
+    let received = collector.received();
+    assert_eq!(received[0], received[1]);
+    assert_ne!(received[1], received[2]);
+}
+
 /// The variables select HTTP, an additional header and OpenTelemetry's attribute names. The first response requests
 /// a retry.
 #[tokio::test(flavor = "multi_thread")]
 async fn spans_are_sent_over_http() {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
-        .await
-        .expect("a port");
-    let address = listener.local_addr().expect("an address");
+    let (listener, address) = listen("127.0.0.1:0").await;
     let (sender, mut received) = tokio::sync::mpsc::unbounded_channel();
     tokio::spawn(async move {
         let (socket, _) = listener.accept().await.expect("a connection");
@@ -537,7 +602,7 @@ async fn spans_are_sent_over_http() {
         bodies.push(body);
     }
     assert_eq!(bodies[0], bodies[1]);
-    let request = otlp::ExportTraceServiceRequest::decode(bodies.remove(0)).expect("spans");
+    let request = ExportTraceServiceRequest::decode(bodies.remove(0)).expect("spans");
     let spans = &request.resource_spans[0].scope_spans[0].spans;
     assert_attributes(
         &spans[0],
@@ -556,12 +621,8 @@ async fn grpc_targets_reach_the_collector() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("otlp.sock");
     let listener = tokio::net::UnixListener::bind(&path).expect("a socket");
-    let service = TowerToHyperService::new(TraceServiceServer::new(collector.clone()));
-    tokio::spawn(async move {
-        let (socket, _) = listener.accept().await.expect("a connection");
-        let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-        drop(server.serve_connection(TokioIo::new(socket), service).await);
-    });
+    let served = collector.clone();
+    tokio::spawn(async move { served.serve(listener.accept().await.expect("a connection").0) });
     let reaches = async |number, target: String| {
         let cluster = cluster(&target, 0).await;
         let put = traced(put_request(), number, true);

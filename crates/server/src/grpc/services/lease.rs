@@ -182,7 +182,8 @@ impl LeaseService {
     ) -> (ResponseHeader, Group) {
         // Read the revision before the renewals, so that the leases still existed at it.
         let header = self.member.header_now();
-        let child = |renewal: &Renewal| span?.child("lease_renew", vec![number("id", renewal.id)]);
+        let child =
+            |renewal: &Renewal| Some(span?.child("lease_renew", vec![number("id", renewal.id)]));
         let _spans: Vec<_> = group.renewals.iter().filter_map(child).collect();
         if let Err(error) = self.member.node.renew_leases(&mut group.renewals).await {
             group.end = Some(Err(status::status(&error)));

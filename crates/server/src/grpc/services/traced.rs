@@ -8,7 +8,7 @@ use ferrite_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
     RangeRequest, RequestOp, TxnRequest, WatchRequest, WatchResponse,
 };
-use ferrite_proto::opentelemetry_proto_collector_trace_v1::KeyValue;
+use opentelemetry::KeyValue;
 use tonic::Request;
 
 use crate::telemetry::spans::{Span, SpanContext, bytes, child_of, flag, length, number, text};
@@ -143,7 +143,7 @@ impl WatchSpans {
             [0] => &[],
             end => end,
         };
-        parent.child(
+        Some(parent.child(
             "watch",
             vec![
                 bytes("key", &request.key),
@@ -153,7 +153,7 @@ impl WatchSpans {
                 flag("prev_kv", request.prev_kv),
                 flag("fragment", request.fragment),
             ],
-        )
+        ))
     }
 
     /// Records the response to a request. Discards the span of a rejected watcher, and ends that of a cancelled one.

@@ -4,22 +4,23 @@
 //! [`WAITING_BYTES_MAX`](super::queue::WAITING_BYTES_MAX), and are sent again. Spans that the collector refuses, and
 //! spans beyond the memory limit, are dropped and counted. The count is logged at most once a minute. Requests are not
 //! affected.
-//!
-//! With `opentelemetry-otlp`, users would lose the memory limit: its SDK limits waiting spans by their number only.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use ferrite_proto::opentelemetry_proto_collector_trace_v1 as otlp;
+use opentelemetry::KeyValue;
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+use opentelemetry_proto::tonic::common::v1::InstrumentationScope;
+use opentelemetry_proto::tonic::resource::v1::Resource;
+use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
+use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans};
+use opentelemetry_proto::transform::common::tonic::Attributes;
 use parking_lot::Mutex;
-use prost::Message;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::collector::{CollectorClient, ExportError};
 use super::queue::{SpanQueue, WAITING_BYTES_MAX};
-use super::{KIND_SERVER, text};
 use crate::config::spans::Settings;
 
 /// Time limit for the last exports when the process stops.
@@ -41,24 +42,21 @@ type Stop = std::sync::mpsc::Sender<()>;
 
 /// The thread that exports spans.
 pub struct ExportThread {
-    queue: Arc<SpanQueue>,
     stop: Mutex<Option<oneshot::Sender<Stop>>>,
 }
 
 impl ExportThread {
-    /// Starts the thread.
-    pub fn start(settings: &Settings) -> std::io::Result<Self> {
+    /// Starts the thread, which sends the spans of `queue`.
+    pub fn start(settings: &Settings, queue: Arc<SpanQueue>) -> std::io::Result<Self> {
         let (stop, stopped) = oneshot::channel();
-        let queue = Arc::new(SpanQueue::default());
+        let resource = settings.resource.iter().cloned();
+        let resource = resource.map(|(key, value)| KeyValue::new(key, value));
         let exporter = Exporter {
-            queue: Arc::clone(&queue),
+            queue,
             client: CollectorClient::new(settings.collector.clone()),
-            resource: otlp::Resource {
-                attributes: settings
-                    .resource
-                    .iter()
-                    .map(|(key, value)| text(key, value))
-                    .collect(),
+            resource: Resource {
+                attributes: Attributes::from(resource).0,
+                ..Resource::default()
             },
             unsent: None,
             failures: 0,
@@ -74,14 +72,8 @@ impl ExportThread {
             .name("spans".into())
             .spawn(move || runtime.block_on(exporter.run(stopped)))?;
         Ok(ExportThread {
-            queue,
             stop: Mutex::new(Some(stop)),
         })
-    }
-
-    /// Adds a finished span.
-    pub fn push(&self, span: otlp::Span) {
-        self.queue.push(span);
     }
 
     /// Exports the remaining spans, within a time limit, and ends the thread.
@@ -98,8 +90,8 @@ impl ExportThread {
 }
 
 /// A batch in the form in which it is sent.
-struct EncodedBatch {
-    message: Bytes,
+struct PreparedBatch {
+    request: ExportTraceServiceRequest,
     spans: u64,
     /// Memory that the queue still counts for these spans, in bytes.
     bytes: usize,
@@ -108,9 +100,9 @@ struct EncodedBatch {
 struct Exporter {
     queue: Arc<SpanQueue>,
     client: CollectorClient,
-    resource: otlp::Resource,
+    resource: Resource,
     /// The batch that the collector has not accepted yet.
-    unsent: Option<EncodedBatch>,
+    unsent: Option<PreparedBatch>,
     /// Number of exports that failed since the last successful one.
     failures: u32,
     retry_at: Option<Instant>,
@@ -151,7 +143,7 @@ impl Exporter {
         let Some(batch) = self.unsent.take().or_else(|| self.next_batch()) else {
             return false;
         };
-        let outcome = self.client.export(batch.message.clone()).await;
+        let outcome = self.client.export(&batch.request).await;
         let (rejected, complaint) = match outcome {
             Ok(partial) => (
                 u64::try_from(partial.rejected_spans).unwrap_or(0),
@@ -178,31 +170,34 @@ impl Exporter {
         true
     }
 
-    fn next_batch(&self) -> Option<EncodedBatch> {
+    fn next_batch(&self) -> Option<PreparedBatch> {
         let batch = self.queue.take()?;
         let spans = batch.spans.len() as u64;
         let (calls, steps): (Vec<_>, Vec<_>) = batch
             .spans
             .into_iter()
-            .partition(|span| span.kind == KIND_SERVER);
+            .partition(|span| span.kind() == SpanKind::Server);
         let scope_spans = [(SCOPE_CALLS, calls), (SCOPE_STEPS, steps)]
             .into_iter()
             .filter(|(_, spans)| !spans.is_empty())
-            .map(|(name, spans)| otlp::ScopeSpans {
-                scope: Some(otlp::InstrumentationScope {
+            .map(|(name, spans)| ScopeSpans {
+                scope: Some(InstrumentationScope {
                     name: name.to_owned(),
+                    ..InstrumentationScope::default()
                 }),
                 spans,
+                ..ScopeSpans::default()
             })
             .collect();
-        let request = otlp::ExportTraceServiceRequest {
-            resource_spans: vec![otlp::ResourceSpans {
+        let request = ExportTraceServiceRequest {
+            resource_spans: vec![ResourceSpans {
                 resource: Some(self.resource.clone()),
                 scope_spans,
+                ..ResourceSpans::default()
             }],
         };
-        Some(EncodedBatch {
-            message: request.encode_to_vec().into(),
+        Some(PreparedBatch {
+            request,
             spans,
             bytes: batch.bytes,
         })

@@ -1,15 +1,24 @@
 //! The queue of finished spans that wait for the collector. Its memory is limited.
+//!
+//! The SDK's own queue limits only the number of spans, although clients choose their size.
 
 use std::collections::VecDeque;
 use std::mem::size_of;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ferrite_proto::opentelemetry_proto_collector_trace_v1 as otlp;
+use opentelemetry::Context;
+use opentelemetry_proto::tonic::common::v1::KeyValue;
+use opentelemetry_proto::tonic::trace::v1 as otlp;
+use opentelemetry_sdk::error::OTelSdkResult;
+use opentelemetry_sdk::trace::{self as sdk, SpanData, SpanProcessor};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+
+use super::DISCARDED;
 
 /// Maximum memory for spans that wait, in bytes. A member that serves 1,000 traced requests per second fills it in
 /// about ten seconds.
@@ -20,14 +29,14 @@ pub const BATCH_MAX: usize = 512;
 const BATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// The queue of finished spans.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct SpanQueue {
     waiting: Mutex<Waiting>,
     dropped: AtomicU64,
     changed: Notify,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Waiting {
     spans: VecDeque<otlp::Span>,
     /// Memory of the queued spans and of spans that were taken but not released, in bytes.
@@ -44,7 +53,7 @@ pub struct Batch {
 
 impl SpanQueue {
     /// Adds a finished span, or drops and counts it if there is no memory for it.
-    pub fn push(&self, span: otlp::Span) {
+    fn push(&self, span: otlp::Span) {
         let bytes = memory_bytes(&span);
         let mut waiting = self.waiting.lock();
         if waiting.bytes + bytes > WAITING_BYTES_MAX {
@@ -106,6 +115,28 @@ impl SpanQueue {
     }
 }
 
+/// Passes finished spans from the SDK to the queue. The export thread, not the SDK, empties the queue at the end.
+#[derive(Debug)]
+pub struct Enqueue(pub Arc<SpanQueue>);
+
+impl SpanProcessor for Enqueue {
+    fn on_start(&self, _: &mut sdk::Span, _: &Context) {}
+
+    fn on_end(&self, span: SpanData) {
+        if span.name != DISCARDED {
+            self.0.push(span.into());
+        }
+    }
+
+    fn force_flush(&self) -> OTelSdkResult {
+        Ok(())
+    }
+
+    fn shutdown_with_timeout(&self, _: Duration) -> OTelSdkResult {
+        Ok(())
+    }
+}
+
 /// Estimates the memory of a span: its fields, and its texts by the size that they have in a message.
 fn memory_bytes(span: &otlp::Span) -> usize {
     let attributes = span.attributes.len()
@@ -115,7 +146,7 @@ fn memory_bytes(span: &otlp::Span) -> usize {
             .map(|event| event.attributes.len())
             .sum::<usize>();
     size_of::<otlp::Span>()
-        + attributes * size_of::<otlp::KeyValue>()
+        + attributes * size_of::<KeyValue>()
         + span.events.len() * size_of::<otlp::span::Event>()
         + span.encoded_len()
 }
