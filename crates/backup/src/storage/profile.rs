@@ -2,6 +2,7 @@
 //!
 //! The AWS command line reads them by the rules of Python's `configparser`, which allow `key: value` and `[DEFAULT]`.
 //! AWS's libraries also allow a comment after a value, and some allow quotes around it. This reader accepts all of these.
+//! The reader of `aws-config` refuses a file with `key: value`, keeps quotes, and skips `[NAME]` in the config file.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -79,7 +80,8 @@ fn read_file(path: Option<PathBuf>) -> Result<String, Invalid> {
         return Ok(String::new());
     };
     match std::fs::read(&path) {
-        Ok(bytes) => Ok(ferrite_go_text::decode_text(&bytes)),
+        Ok(bytes) => ferrite_go_text::decode_text(&bytes)
+            .map_err(|error| Invalid(format!("{}: {error}", path.display()))),
         Err(error) => match error.kind() {
             ErrorKind::NotFound | ErrorKind::NotADirectory => Ok(String::new()),
             ErrorKind::PermissionDenied if !path.exists() => Ok(String::new()),
