@@ -210,7 +210,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-17",
         what: "a watch of all keys from one on asks for permission on that one only",
-        file: "crates/server/src/grpc/services/watch.rs",
+        file: "crates/server/src/grpc/services/watch_rights.rs",
         from: "state.is_range_permitted(who, key, &request.range_end)",
         to: "state.is_range_permitted(who, key, if request.range_end[..] == [0] { &[] } else { &request.range_end })",
         package: WITH_PROCESSES,
