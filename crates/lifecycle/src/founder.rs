@@ -74,7 +74,8 @@ impl Care {
             (MsgPreVote | MsgVote, Care::First) => message.log_term <= BOOTSTRAP_TERM,
             (MsgPreVote | MsgVote, Care::Late) => false,
             (MsgPreVote | MsgVote, Care::Floor(floor)) => {
-                message.term > floor.term
+                // A pre-vote promises nothing. Without an answer, the only candidate might never reach a term above the floor.
+                (message.term > floor.term || message.msg_type() == MsgPreVote)
                     && ((message.log_term, message.index) >= floor.log_end
                         || injected_bug!("floor-has-no-log"))
             }

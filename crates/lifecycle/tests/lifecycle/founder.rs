@@ -95,3 +95,31 @@ fn a_leader_below_the_floor_reaches_raft_only_to_be_refused() {
         assert_eq!(care.admits(&heartbeat, own, log_end), is_admitted);
     }
 }
+
+/// The first leader has the only entry, and the two others have begun a later election before they heard of it.
+#[test]
+fn a_candidate_below_the_floor_gets_an_answer_to_its_pre_vote_and_no_vote() {
+    let care = Care::Floor(Floor {
+        term: Term(3),
+        log_end: (Term(2), LogIndex(4)),
+    });
+    let own = HardState {
+        term: Term(3),
+        ..HardState::default()
+    };
+    for (kind, index, is_admitted) in [
+        (MessageType::MsgPreVote, 4, true),
+        (MessageType::MsgPreVote, 3, false),
+        (MessageType::MsgVote, 4, false),
+    ] {
+        let message = Message {
+            msg_type: kind as i32,
+            term: Term(3),
+            log_term: Term(2),
+            index: LogIndex(index),
+            ..Message::default()
+        };
+        let log_end = (Term(1), LogIndex(3));
+        assert_eq!(care.admits(&message, own, log_end), is_admitted);
+    }
+}
