@@ -94,14 +94,15 @@ async fn the_auth_switch_is_saved_and_its_revision_needs_a_choice() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_restore_says_if_the_auth_switch_could_not_be_saved() {
-    let (cluster, client) = with_users(ServerKind::Ferrite).await;
+    let (cluster, client) = with_users(ServerKind::Etcd).await;
     let backup = Backup::of(&cluster);
     let running = backup.start().await;
     backup.saved(put(&client, "k", "open").await).await;
     enable_auth(&client).await;
     running.logs("a full snapshot has failed").await;
-    // The watch has begun without a user, and goes on.
+    // The watch has begun without a user, and etcd lets it go on.
     let last = put(&client, "k", "v").await;
     backup.saved(last).await;
     running.terminate().await;
