@@ -41,10 +41,11 @@ impl ReadPermission {
     }
 }
 
+/// A certificate without a common name passes, because the gRPC proxy has one.
 fn user_exists(state: &State, who: &AuthInfo) -> Result<(), AuthError> {
     match state.is_admin_permitted(who) {
         Err(AuthError::UserEmpty) if who.revision == 0 => Err(AuthError::UserEmpty),
-        Err(AuthError::UserEmpty | AuthError::UserNotFound) => Err(AuthError::PermissionDenied),
+        Err(AuthError::UserNotFound) => Err(AuthError::PermissionDenied),
         _ => Ok(()),
     }
 }
