@@ -82,7 +82,7 @@ pub trait Acceptor: Send + Sync + 'static {
         remote: Remote,
     ) -> BoxFuture<'_, Result<BoxedIo, RejectedConnection>>;
 
-    /// Ends when the callers that are accepted from now on must connect again, because the rules for them have changed.
+    /// Returns a future that ends at the next change of the rules for callers. The server then closes the connection, so that its caller is checked again.
     fn outdated(&self) -> BoxFuture<'static, ()> {
         Box::pin(std::future::pending())
     }
