@@ -210,7 +210,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-17",
         what: "a watch of all keys from one on asks for permission on that one only",
-        file: "crates/server/src/grpc/services/watch_rights.rs",
+        file: "crates/api/src/grpc/services/watch_rights.rs",
         from: "state.is_range_permitted(who, key, &request.range_end)",
         to: "state.is_range_permitted(who, key, if request.range_end[..] == [0] { &[] } else { &request.range_end })",
         package: WITH_PROCESSES,
@@ -222,7 +222,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-19",
         what: "a lock is given while the one before it is held",
-        file: "crates/server/src/grpc/services/lock_queue.rs",
+        file: "crates/api/src/grpc/services/lock_queue.rs",
         from: "        let Some(last) = before.kvs.first() else {\n",
         to: "        let Some(last) = before.kvs.first().filter(|_| false) else {\n",
         package: WITH_PROCESSES,
@@ -234,7 +234,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-20",
         what: "the answer to a watch from now on names a later revision",
-        file: "crates/server/src/grpc/services/watch.rs",
+        file: "crates/api/src/grpc/services/watch.rs",
         from: "            header: Some(self.member.header(revision.0)),\n            watch_id,\n            created: true,",
         to: "            header: Some(self.member.header(revision.0 + 1)),\n            watch_id,\n            created: true,",
         package: WITH_PROCESSES,

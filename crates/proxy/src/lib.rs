@@ -1,7 +1,6 @@
 //! Proxies in front of a cluster that store no data: `etcd gateway` and `etcd grpc-proxy`.
 //!
-//! This crate handles connections and calls. The server that runs it handles flags, listeners, certificates and the
-//! log.
+//! [`command`] has their flags, listeners, certificates and log. The other modules handle connections and calls.
 //!
 //! A KV call passes through independent layers: [`kv`] with its cache, then [`leasing`], [`namespace`], [`ordering`],
 //! and finally a member ([`call::ClientKv`]). Watches and lease keep-alives of several clients are combined
@@ -11,6 +10,7 @@
 pub mod cache;
 pub mod call;
 pub mod cluster;
+pub mod command;
 mod concurrency;
 pub mod kv;
 pub mod leader;

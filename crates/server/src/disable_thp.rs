@@ -1,5 +1,5 @@
 //! Disables huge pages before `main`, because the allocator takes its first memory earlier, and in huge pages if they
-//! are enabled. Two of them would be a third of the memory of an idle member ([`ferrite_server::process::memory`]).
+//! are enabled. Two of them would be a third of the memory of an idle member ([`ferrite_process::memory`]).
 
 /// Runs before the allocator is initialized. Priorities up to 100 are reserved for the system, and no code of this
 /// program has run yet.

@@ -6,5 +6,5 @@ mod disable_thp;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
-    ferrite_server::program::main()
+    ferrite_server::main()
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use ferrite_client::pb::request_op::Request;
 use ferrite_client::{Client, pb};
-use ferrite_server::config::values::Values;
-use ferrite_server::process::startup::default_host;
+use ferrite_process::startup::default_host;
+use ferrite_settings::values::Values;
 use ferrite_testkit::calls::client_with_timeout;
 use ferrite_testkit::{Ports, Process, WAIT_TIMEOUT, calls, requests, set_up};
 use peak_alloc::PeakAlloc;
@@ -42,8 +42,8 @@ fn serve(flags: &str) {
     });
     let flags: Vec<String> = flags.lines().map(str::to_owned).collect();
     let values = Values::parse(&flags, std::iter::empty()).unwrap();
-    let config = ferrite_server::config::read(&values, Some(LIMIT_BYTES as u64), default_host);
-    ferrite_server::process::run::run(&config.unwrap()).unwrap();
+    let config = ferrite_settings::read(&values, Some(LIMIT_BYTES as u64), default_host);
+    ferrite_process::run::run(&config.unwrap()).unwrap();
 }
 
 struct Member {

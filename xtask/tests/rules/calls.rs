@@ -11,8 +11,8 @@ const UNSAFE: &[&str] = &[
     "xtask/dev/src/sys.rs",
     "testing/fuzz/src/memory.rs",
     "crates/node/src/handle/mod.rs",
-    "crates/server/src/program.rs",
-    "crates/server/src/process/allocator.rs",
+    "crates/server/src/lib.rs",
+    "crates/process/src/allocator.rs",
     "crates/os/src/local_time.rs",
     "testing/testkit/src/ports.rs",
     "testing/testkit/tests/faults/net.rs",
@@ -107,7 +107,18 @@ fn only_command_line_programs_print(files: &[File]) -> Vec<String> {
     let quiet = [
         PURE_CRATES,
         IO_CRATES,
-        &["datadir", "supervisor", "node", "server", "client", "proxy"],
+        &[
+            "datadir",
+            "supervisor",
+            "node",
+            "settings",
+            "telemetry",
+            "api",
+            "process",
+            "server",
+            "client",
+            "proxy",
+        ],
     ]
     .concat();
     uses(

@@ -4,18 +4,8 @@ use std::collections::BTreeMap;
 
 use super::{File, has_word, imports};
 
-/// The folders of `crates/server/src`. Each may import only those after it.
-const SERVER: &[&str] = &[
-    "program",
-    "proxy",
-    "process",
-    "http",
-    "grpc",
-    "net",
-    "bootstrap",
-    "telemetry",
-    "config",
-];
+/// The folders of `crates/api/src`. Each may import only those after it.
+const API: &[&str] = &["http", "grpc", "net"];
 
 /// The same for `crates/node/src`, in which the last three are files.
 const NODE: &[&str] = &[
@@ -68,15 +58,14 @@ fn upward_imports(files: &[File], source: &str, order: &[&str], roots: &[&str]) 
     violations
 }
 
-fn folders_of_the_server_import_downwards_only(files: &[File]) -> Vec<String> {
-    let roots = ["lib.rs", "main.rs", "disable_thp.rs"];
-    upward_imports(files, "crates/server/src/", SERVER, &roots)
+fn folders_of_the_api_import_downwards_only(files: &[File]) -> Vec<String> {
+    upward_imports(files, "crates/api/src/", API, &["lib.rs"])
 }
 
 test_rule!(
-    folders_of_the_server_import_downwards_only,
-    ["crates/server/src/grpc/router.rs" => "use crate::{config::Config, http::Router};"] is "imports http::Router",
-    ["crates/server/src/misc/mod.rs" => ""] is "has no place",
+    folders_of_the_api_import_downwards_only,
+    ["crates/api/src/grpc/router.rs" => "use crate::{net::Listener, http::Router};"] is "imports http::Router",
+    ["crates/api/src/misc/mod.rs" => ""] is "has no place",
 );
 
 fn folders_of_the_node_import_downwards_only(files: &[File]) -> Vec<String> {

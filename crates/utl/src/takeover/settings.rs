@@ -3,8 +3,8 @@
 
 use ferrite_cli::removed_flags;
 use ferrite_client::tls::{ClientTls, ServerTls, TlsError, TlsInfo, suites_warning};
-use ferrite_server::config::values::Values;
-use ferrite_server::config::{tls, tls_rule};
+use ferrite_settings::values::Values;
+use ferrite_settings::{tls, tls_rule};
 
 use super::blocker::Blocker;
 use super::cluster_status::MemberStatus;

@@ -1,9 +1,8 @@
 //! Settings of a member: the command line with environment variables, and the configuration file.
 
-use ferrite_server::config;
-use ferrite_server::config::file;
-use ferrite_server::config::values::Values;
-use ferrite_server::config::yaml;
+use ferrite_settings::file;
+use ferrite_settings::values::Values;
+use ferrite_settings::yaml;
 
 use crate::{Target, feature};
 
@@ -54,10 +53,10 @@ fn flags(bytes: &[u8]) {
     match Values::parse(&arguments, variables) {
         Ok(values) => {
             feature("parsed");
-            if let Err(error) = config::log::read_log_config(&values) {
+            if let Err(error) = ferrite_settings::log::read_log_config(&values) {
                 feature(&error);
             }
-            match config::read(&values, config::memory_limit(&values), || {
+            match ferrite_settings::read(&values, ferrite_settings::memory_limit(&values), || {
                 Err(std::io::Error::other("no route"))
             }) {
                 Ok(read) => {
