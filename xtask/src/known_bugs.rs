@@ -36,7 +36,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-04",
         what: "a commit does not wait for its pages before the meta page names them",
-        file: "crates/bolt/src/write_out.rs",
+        file: "crates/io/bolt/src/write_out.rs",
         from: "out.sync()?;\n    out.write(slot",
         to: "out.write(slot",
         package: "ferrite-bolt",
@@ -48,7 +48,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-05",
         what: "progress is promised one revision ahead",
-        file: "crates/watch/src/registry.rs",
+        file: "crates/pure/watch/src/registry.rs",
         from: "    fn answer_progress(&mut self, id: StreamId) {\n        let revision = self.published;",
         to: "    fn answer_progress(&mut self, id: StreamId) {\n        let revision = self.published + 1;",
         package: "ferrite-watch",
@@ -60,7 +60,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-09",
         what: "the revision is that of the newest key that is left",
-        file: "crates/mvcc/src/restore.rs",
+        file: "crates/pure/mvcc/src/restore.rs",
         from: "index.newest_main().max(compacted).max(1)",
         to: "index.newest_main().max(1)",
         package: "ferrite-mvcc",
@@ -72,7 +72,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-10",
         what: "a compaction takes the deletion at its own revision",
-        file: "crates/mvcc/src/index.rs",
+        file: "crates/pure/mvcc/src/index.rs",
         from: "i64::from(!injected_bug!(\"tombstone-too-early\"))",
         to: "0",
         package: "ferrite-mvcc",
@@ -84,7 +84,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-12",
         what: "two uploads are handed on side by side",
-        file: "crates/peer/src/snapshot_recv.rs",
+        file: "crates/io/peer/src/snapshot_recv.rs",
         from: "Arc::clone(&self.lock).lock_owned()",
         to: "Arc::new(Mutex::new(Received::new())).lock_owned()",
         package: "ferrite-peer",
@@ -96,7 +96,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-13",
         what: "the revision of a range in a transaction is not looked at beforehand",
-        file: "crates/mvcc/src/kv/apply.rs",
+        file: "crates/pure/mvcc/src/kv/apply.rs",
         from: "PlannedOp::Range(range) => check_revision(range, compacted, current)?,",
         to: "PlannedOp::Range(_) => {}",
         package: "ferrite-mvcc",
@@ -108,7 +108,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-14",
         what: "a watcher begins one revision before its start",
-        file: "crates/watch/src/registry.rs",
+        file: "crates/pure/watch/src/registry.rs",
         from: "            start => start,\n",
         to: "            start => start - 1,\n",
         package: "ferrite-watch",
@@ -117,7 +117,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-15",
         what: "an element of a page is taken where it says that it lies",
-        file: "crates/bolt/src/page.rs",
+        file: "crates/io/bolt/src/page.rs",
         from: "if start < table as u64 || end > buf.len() as u64 {",
         to: "if start < table as u64 && end > buf.len() as u64 {",
         package: "ferrite-bolt",
@@ -126,7 +126,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-18",
         what: "what a leader decided in one term counts in the next",
-        file: "crates/node/src/stage/raft/mod.rs",
+        file: "crates/member/node/src/stage/raft/mod.rs",
         from: "self.core.is_leader() && self.core.term() == term;",
         to: "self.core.is_leader() && term.0 > 0;",
         package: "ferrite-node",
@@ -138,7 +138,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-21",
         what: "the hash of the keys takes the deletion at the compacted revision in",
-        file: "crates/mvcc/src/hash_scan.rs",
+        file: "crates/pure/mvcc/src/hash_scan.rs",
         from: "if is_visible || version.main > self.compacted {",
         to: "if is_visible || version.main >= self.compacted {",
         package: "ferrite-mvcc",
@@ -150,7 +150,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-22",
         what: "a pass takes every lease that is due",
-        file: "crates/lease/src/expiry.rs",
+        file: "crates/pure/lease/src/expiry.rs",
         from: "while expired.len() < limit\n",
         to: "while expired.len() < limit.max(usize::MAX)\n",
         package: "ferrite-lease",
@@ -162,7 +162,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-23",
         what: "a start attaches keys to other leases than their own",
-        file: "crates/mvcc/src/store.rs",
+        file: "crates/pure/mvcc/src/store.rs",
         from: "leases.attach(*lease, Arc::clone(key));",
         to: "leases.attach(1.min(*lease), Arc::clone(key));",
         package: "ferrite-mvcc",
@@ -174,7 +174,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-24",
         what: "nested transactions cost nothing",
-        file: "crates/mvcc/src/kv/cost.rs",
+        file: "crates/pure/mvcc/src/kv/cost.rs",
         from: "Some(Request::RequestTxn(txn)) => txn_cost(txn),",
         to: "Some(Request::RequestTxn(_)) => 0,",
         package: "ferrite-mvcc",
@@ -186,7 +186,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-02",
         what: "the log thread tells of writes that it has not synced",
-        file: "crates/node/src/stage/log.rs",
+        file: "crates/member/node/src/stage/log.rs",
         from: "self.wal.sync()?;",
         to: "",
         package: "ferrite-shuttle-tests",
@@ -198,7 +198,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-16",
         what: "a leader answers reads without asking whether it leads",
-        file: "crates/node/src/stage/raft/leadership.rs",
+        file: "crates/member/node/src/stage/raft/leadership.rs",
         from: "alone && self.core.is_leader() && self.core.entry_term(committed)",
         to: "self.core.is_leader() && (alone || true) && self.core.entry_term(committed)",
         package: WITH_PROCESSES,
@@ -210,7 +210,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-17",
         what: "a watch of all keys from one on asks for permission on that one only",
-        file: "crates/api/src/grpc/services/watch_rights.rs",
+        file: "crates/member/api/src/grpc/services/watch_rights.rs",
         from: "state.is_range_permitted(who, key, &request.range_end)",
         to: "state.is_range_permitted(who, key, if request.range_end[..] == [0] { &[] } else { &request.range_end })",
         package: WITH_PROCESSES,
@@ -222,7 +222,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-19",
         what: "a lock is given while the one before it is held",
-        file: "crates/api/src/grpc/services/lock_queue.rs",
+        file: "crates/member/api/src/grpc/services/lock_queue.rs",
         from: "        let Some(last) = before.kvs.first() else {\n",
         to: "        let Some(last) = before.kvs.first().filter(|_| false) else {\n",
         package: WITH_PROCESSES,
@@ -234,7 +234,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-20",
         what: "the answer to a watch from now on names a later revision",
-        file: "crates/api/src/grpc/services/watch.rs",
+        file: "crates/member/api/src/grpc/services/watch.rs",
         from: "            header: Some(self.member.header(revision.0)),\n            watch_id,\n            created: true,",
         to: "            header: Some(self.member.header(revision.0 + 1)),\n            watch_id,\n            created: true,",
         package: WITH_PROCESSES,
@@ -246,7 +246,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-25",
         what: "connections of members have hours for whatever they send",
-        file: "crates/peer/src/serve.rs",
+        file: "crates/io/peer/src/serve.rs",
         from: "(config.read_timeout, config.write_timeout)",
         to: "(config.read_timeout * 100_000, config.write_timeout)",
         package: "ferrite-peer",
@@ -255,7 +255,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "orders-1",
         what: "a reader does not look again before it sleeps",
-        file: "crates/node/src/state/wait.rs",
+        file: "crates/member/node/src/state/wait.rs",
         from: "        let mut pending = self.pending.lock();\n        // Check again under the lock, because `advance` publishes the index before it takes the lock.\n        if self.get() >= index {",
         to: "        let mut pending = self.pending.lock();\n        if false {",
         package: "ferrite-shuttle-tests",
@@ -267,7 +267,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "orders-2",
         what: "a batch leaves the buffer before the file shows it",
-        file: "crates/mvcc/src/backend.rs",
+        file: "crates/pure/mvcc/src/backend.rs",
         from: "        let old = (\n            shared.frozen.take(),\n            std::mem::replace(&mut shared.file, file),\n        );\n        drop(shared);\n        // Free the batch",
         to: "        let old = shared.frozen.take();\n        drop(shared);\n        let old = (old, std::mem::replace(&mut self.shared.write().file, file));\n        // Free the batch",
         package: "ferrite-shuttle-tests",

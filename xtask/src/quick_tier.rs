@@ -57,13 +57,13 @@ const PROCESSES: &str = "testing/testkit/tests/processes/main.rs";
 
 /// Modules that take long, each beside the main source of its program.
 const MODULES_LEFT_OUT: [(&str, &str); 7] = [
-    ("crates/bolt/tests/bolt/main.rs", "corrupt"),
-    ("crates/bolt/tests/bolt/main.rs", "scale"),
-    ("crates/mvcc/tests/mvcc/main.rs", "model"),
-    ("crates/node/tests/node/main.rs", "background_tasks"),
-    ("crates/node/tests/node/main.rs", "restore"),
-    ("crates/peer/tests/peer/main.rs", "members"),
-    ("crates/raft/tests/raft/main.rs", "random"),
+    ("crates/io/bolt/tests/bolt/main.rs", "corrupt"),
+    ("crates/io/bolt/tests/bolt/main.rs", "scale"),
+    ("crates/pure/mvcc/tests/mvcc/main.rs", "model"),
+    ("crates/member/node/tests/node/main.rs", "background_tasks"),
+    ("crates/member/node/tests/node/main.rs", "restore"),
+    ("crates/io/peer/tests/peer/main.rs", "members"),
+    ("crates/pure/raft/tests/raft/main.rs", "random"),
 ];
 
 /// Returns the options of cargo that leave the other tiers' packages out.

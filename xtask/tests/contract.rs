@@ -92,13 +92,18 @@ fn test_exists(reference: &str, tests: &BTreeMap<String, BTreeSet<String>>) -> b
     let [krate, path @ .., test] = parts.as_slice() else {
         return false;
     };
-    let folders = ["crates/", "testing/", "xtask/", ""].map(|above| format!("{above}{krate}/"));
+    let is_in_crate = |name: &str| {
+        let below_layer = name
+            .strip_prefix("crates/")
+            .and_then(|it| it.split_once('/'));
+        let below_top = name.split_once('/');
+        let places = [below_layer, below_top].map(|it| it.map_or(name, |(_, rest)| rest));
+        places.iter().any(|it| it.split('/').next() == Some(krate))
+    };
     let file = format!("/{}.rs", path.join("/"));
     !path.is_empty()
         && tests.iter().any(|(name, tests)| {
-            folders.iter().any(|folder| name.starts_with(folder))
-                && name.ends_with(&file)
-                && tests.contains(*test)
+            is_in_crate(name) && name.ends_with(&file) && tests.contains(*test)
         })
 }
 

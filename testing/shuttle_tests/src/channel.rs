@@ -2,13 +2,13 @@
 
 pub use crate::sync;
 
-#[path = "../../../crates/node/src/channel/mailbox.rs"]
+#[path = "../../../crates/member/node/src/channel/mailbox.rs"]
 pub mod mailbox;
 
-#[path = "../../../crates/node/src/channel/queue.rs"]
+#[path = "../../../crates/member/node/src/channel/queue.rs"]
 pub mod queue;
 
-#[path = "../../../crates/node/src/channel/shared_stage.rs"]
+#[path = "../../../crates/member/node/src/channel/shared_stage.rs"]
 pub mod shared_stage;
 
 pub use ferrite_node::channel::device_reads;

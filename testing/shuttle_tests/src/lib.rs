@@ -12,37 +12,37 @@ pub mod sync;
 pub mod channel;
 pub mod state;
 
-#[path = "../../../crates/mvcc/src/backend.rs"]
+#[path = "../../../crates/pure/mvcc/src/backend.rs"]
 #[expect(dead_code, reason = "the rest of the store uses all of it")]
 pub mod backend;
 
-#[path = "../../../crates/mvcc/src/changes.rs"]
+#[path = "../../../crates/pure/mvcc/src/changes.rs"]
 mod changes;
 
-#[path = "../../../crates/mvcc/src/error.rs"]
+#[path = "../../../crates/pure/mvcc/src/error.rs"]
 #[allow(dead_code)] // the tests use a part of the file
 pub mod error;
 
-#[path = "../../../crates/mvcc/src/indexed_fields.rs"]
+#[path = "../../../crates/pure/mvcc/src/indexed_fields.rs"]
 mod indexed_fields;
 
-#[path = "../../../crates/mvcc/src/summary.rs"]
+#[path = "../../../crates/pure/mvcc/src/summary.rs"]
 pub mod summary;
 
-#[path = "../../../crates/mvcc/src/file.rs"]
+#[path = "../../../crates/pure/mvcc/src/file.rs"]
 pub mod file;
 
-#[path = "../../../crates/mvcc/src/revision_batch.rs"]
+#[path = "../../../crates/pure/mvcc/src/revision_batch.rs"]
 #[expect(dead_code, reason = "the rest of the store uses all of it")]
 pub mod revision_batch;
 
-#[path = "../../../crates/mvcc/src/schema.rs"]
+#[path = "../../../crates/pure/mvcc/src/schema.rs"]
 #[allow(dead_code, reason = "the rest of the store uses all of it")]
 pub mod schema;
 
 pub mod threads;
 
-#[path = "../../../crates/mvcc/src/version.rs"]
+#[path = "../../../crates/pure/mvcc/src/version.rs"]
 #[expect(dead_code, reason = "the rest of the store uses all of it")]
 pub mod version;
 

@@ -1,7 +1,7 @@
 //! What callers wait for.
 
-#[path = "../../../crates/node/src/state/wait.rs"]
+#[path = "../../../crates/member/node/src/state/wait.rs"]
 pub mod wait;
 
-#[path = "../../../crates/node/src/state/watch_hub.rs"]
+#[path = "../../../crates/member/node/src/state/watch_hub.rs"]
 pub mod watch_hub;

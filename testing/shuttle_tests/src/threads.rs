@@ -2,8 +2,8 @@
 
 pub use ferrite_node::OnFatal;
 
-#[path = "../../../crates/node/src/threads/wal.rs"]
+#[path = "../../../crates/member/node/src/threads/wal.rs"]
 pub mod wal;
 
-#[path = "../../../crates/node/src/threads/commit.rs"]
+#[path = "../../../crates/member/node/src/threads/commit.rs"]
 pub mod commit;

@@ -1,4 +1,4 @@
-//! Generates the Rust code in `crates/proto/src/gen` from `crates/proto/proto/*.proto`.
+//! Generates the Rust code in `crates/pure/proto/src/gen` from `crates/pure/proto/proto/*.proto`.
 //!
 //! The generated code is committed, so that a build needs neither `protoc` nor this crate. A test checks that the
 //! two match. Messages and service stubs are in separate files, because the pure crates only use the messages.
@@ -42,17 +42,17 @@ const OFFERED: &[&str] = &[
 
 /// The file with the JSON gateway's tables.
 pub fn tables_file() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/gateway/src/gen/tables.rs")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/pure/gateway/src/gen/tables.rs")
 }
 
 /// The file with the wire types of the fields in an entry.
 pub fn wire_types_file() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/apply/src/gen/wire_types.rs")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/pure/apply/src/gen/wire_types.rs")
 }
 
 /// The directory of the `proto` crate.
 pub fn proto_crate() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/proto")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/pure/proto")
 }
 
 fn compile() -> Result<FileDescriptorSet, Box<dyn std::error::Error>> {

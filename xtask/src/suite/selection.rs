@@ -21,14 +21,14 @@ pub const LONG_VARIABLES: [(&str, &str); 7] = [
 /// The tests that read these variables or take a fresh seed: the path of their program, and a word of their names.
 const SCALABLE: [(&str, &str); 15] = [
     (
-        "crates/controller/tests/simulation",
+        "crates/pure/controller/tests/simulation",
         "stays_safe_and_settles",
     ),
-    ("crates/mvcc/tests/mvcc", "random_requests_equal"),
-    ("crates/raft/tests/raft", "random_groups_"),
-    ("crates/server/tests/client_mixes.rs", ""),
-    ("crates/server/tests/server", "range_stream::"),
-    ("crates/wal/tests/wal", "crash::"),
+    ("crates/pure/mvcc/tests/mvcc", "random_requests_equal"),
+    ("crates/pure/raft/tests/raft", "random_groups_"),
+    ("crates/member/server/tests/client_mixes.rs", ""),
+    ("crates/member/server/tests/server", "range_stream::"),
+    ("crates/io/wal/tests/wal", "crash::"),
     ("testing/difftest/tests", "random_requests_get"),
     ("testing/fuzz/tests", ""),
     ("testing/shuttle_tests/tests", ""),

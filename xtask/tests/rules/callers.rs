@@ -196,14 +196,14 @@ fn every_public_function_has_a_shipped_caller(files: &[File]) -> Vec<String> {
 test_rule!(
     every_public_function_has_a_shipped_caller,
     [
-        "crates/wal/src/lib.rs" => "pub fn open() {} pub fn dump() {} #[cfg(test)] mod tests { fn t() { dump() } }",
-        "crates/node/src/lib.rs" => "pub use ferrite_wal::dump; fn start() { ferrite_wal::open() }",
+        "crates/io/wal/src/lib.rs" => "pub fn open() {} pub fn dump() {} #[cfg(test)] mod tests { fn t() { dump() } }",
+        "crates/member/node/src/lib.rs" => "pub use ferrite_wal::dump; fn start() { ferrite_wal::open() }",
         "testing/sim/src/lib.rs" => "fn run() { ferrite_wal::dump() }",
-    ] is "crates/wal/src/lib.rs: dump",
+    ] is "crates/io/wal/src/lib.rs: dump",
     [
-        "crates/wal/src/lib.rs" => "impl Log { pub fn new() {} pub fn sync(&self) {} } #[cfg(test)] mod tests;",
-        "crates/wal/src/tests.rs" => "fn t() { Log::new() }",
-        "crates/node/src/lib.rs" => "fn start() { assert!(log.sync()); Vec::new() }",
+        "crates/io/wal/src/lib.rs" => "impl Log { pub fn new() {} pub fn sync(&self) {} } #[cfg(test)] mod tests;",
+        "crates/io/wal/src/tests.rs" => "fn t() { Log::new() }",
+        "crates/member/node/src/lib.rs" => "fn start() { assert!(log.sync()); Vec::new() }",
     ] is "Log::new",
-    ["crates/wal/src/lib.rs" => "impl Log { pub fn size(&self) -> u64 { self.size } }"] is "Log::size",
+    ["crates/io/wal/src/lib.rs" => "impl Log { pub fn size(&self) -> u64 { self.size } }"] is "Log::size",
 );

@@ -1,7 +1,7 @@
 //! What the code of a crate must not call.
 
 use super::layers::{IO_CRATES, PURE_CRATES};
-use super::{File, Line, has_word, is_rust, is_source_of, lines};
+use super::{File, Line, has_word, is_rust, is_source_in, lines};
 
 /// Files that may contain `unsafe` code. Each block explains why it is sound.
 const UNSAFE: &[&str] = &[
@@ -10,18 +10,18 @@ const UNSAFE: &[&str] = &[
     "testing/conditions/src/slow_disk.rs",
     "xtask/dev/src/sys.rs",
     "testing/fuzz/src/memory.rs",
-    "crates/node/src/handle/mod.rs",
-    "crates/server/src/lib.rs",
-    "crates/process/src/allocator.rs",
-    "crates/os/src/local_time.rs",
+    "crates/member/node/src/handle/mod.rs",
+    "crates/member/server/src/lib.rs",
+    "crates/member/process/src/allocator.rs",
+    "crates/io/os/src/local_time.rs",
     "testing/testkit/src/ports.rs",
     "testing/testkit/tests/faults/net.rs",
     "testing/testkit/tests/operators/node.rs",
-    "crates/os/src/linux.rs",
-    "crates/os/src/macos.rs",
-    "crates/os/src/page_cache.rs",
-    "crates/os/src/signals.rs",
-    "crates/os/src/stdio.rs",
+    "crates/io/os/src/linux.rs",
+    "crates/io/os/src/macos.rs",
+    "crates/io/os/src/page_cache.rs",
+    "crates/io/os/src/signals.rs",
+    "crates/io/os/src/stdio.rs",
     "testing/bench/preload/frozen_clock.rs",
 ];
 
@@ -54,15 +54,15 @@ fn uses<'a>(lines: impl Iterator<Item = Line<'a>>, banned: &[&str]) -> Vec<Strin
 fn pure_crates_call_nothing_impure(files: &[File]) -> Vec<String> {
     let banned = [&IMPURE[..], &RANDOM_MAPS, &["Instant"]].concat();
     uses(
-        lines(files, |path| is_source_of(path, PURE_CRATES)),
+        lines(files, |path| is_source_in(path, &[PURE_CRATES])),
         &banned,
     )
 }
 
 test_rule!(
     pure_crates_call_nothing_impure,
-    ["crates/raft/src/log.rs" => "let now = Instant::now();", "crates/wal/src/log.rs" => "use std::fs;"] is "raft/src/log.rs:1: Instant",
-    ["crates/mvcc/src/kv.rs" => "// std::fs\nuse std::collections::HashMap;"] is ":2: HashMap",
+    ["crates/pure/raft/src/log.rs" => "let now = Instant::now();", "crates/io/wal/src/log.rs" => "use std::fs;"] is "raft/src/log.rs:1: Instant",
+    ["crates/pure/mvcc/src/kv.rs" => "// std::fs\nuse std::collections::HashMap;"] is ":2: HashMap",
 );
 
 /// The decisions of `pacing` and `admission` get instants as arguments, and only their tests make one.
@@ -74,8 +74,8 @@ fn the_pacing_of_the_node_is_pure(files: &[File]) -> Vec<String> {
     let files: Vec<File> = files.iter().map(without_tests).collect();
     let waiting = ["/turn.rs", "/limits/mod.rs", "/limits/rule.rs"];
     let is_pacing = |path: &str| {
-        (path.starts_with("crates/node/src/pacing/")
-            || path.starts_with("crates/node/src/admission/"))
+        (path.starts_with("crates/member/node/src/pacing/")
+            || path.starts_with("crates/member/node/src/admission/"))
             && !waiting.iter().any(|it| path.ends_with(it))
     };
     let banned = [&IMPURE[..], &["Instant::now", "elapsed()", "async"]].concat();
@@ -84,15 +84,22 @@ fn the_pacing_of_the_node_is_pure(files: &[File]) -> Vec<String> {
 
 test_rule!(
     the_pacing_of_the_node_is_pure,
-    ["crates/node/src/admission/window.rs" => "fn delay(now: Instant) {}\nlet now = Instant::now();"] is ":2: Instant::now",
-    ["crates/node/src/admission/window.rs" => "let age = start.elapsed();"] is "elapsed()",
-    ["crates/node/src/pacing/background.rs" => "thread::sleep(pause);"] is "thread::sleep",
+    ["crates/member/node/src/admission/window.rs" => "fn delay(now: Instant) {}\nlet now = Instant::now();"] is ":2: Instant::now",
+    ["crates/member/node/src/admission/window.rs" => "let age = start.elapsed();"] is "elapsed()",
+    ["crates/member/node/src/pacing/background.rs" => "thread::sleep(pause);"] is "thread::sleep",
 );
 
 fn the_node_has_no_map_of_random_order(files: &[File]) -> Vec<String> {
     uses(
         lines(files, |path| {
-            is_source_of(path, &["datadir", "supervisor", "node"])
+            is_source_in(
+                path,
+                &[
+                    "crates/member/datadir/",
+                    "crates/member/supervisor/",
+                    "crates/member/node/",
+                ],
+            )
         }),
         &RANDOM_MAPS,
     )
@@ -100,36 +107,25 @@ fn the_node_has_no_map_of_random_order(files: &[File]) -> Vec<String> {
 
 test_rule!(
     the_node_has_no_map_of_random_order,
-    ["crates/node/src/stage/raft.rs" => "let seen = HashSet::new();"] is "HashSet",
+    ["crates/member/node/src/stage/raft.rs" => "let seen = HashSet::new();"] is "HashSet",
 );
 
 fn only_command_line_programs_print(files: &[File]) -> Vec<String> {
     let quiet = [
         PURE_CRATES,
         IO_CRATES,
-        &[
-            "datadir",
-            "supervisor",
-            "node",
-            "settings",
-            "telemetry",
-            "api",
-            "process",
-            "server",
-            "client",
-            "proxy",
-        ],
-    ]
-    .concat();
+        "crates/common/client/",
+        "crates/member/",
+    ];
     uses(
-        lines(files, |path| is_source_of(path, &quiet)),
+        lines(files, |path| is_source_in(path, &quiet)),
         &["println!", "print!"],
     )
 }
 
 test_rule!(
     only_command_line_programs_print,
-    ["crates/server/src/main.rs" => "println!(\"ready\");", "crates/ctl/src/main.rs" => "println!(\"OK\");"] is "crates/server",
+    ["crates/member/server/src/main.rs" => "println!(\"ready\");", "crates/tools/ctl/src/main.rs" => "println!(\"OK\");"] is "crates/member/server",
 );
 
 fn unsafe_code_is_listed_and_has_its_proof(files: &[File]) -> Vec<String> {
@@ -154,14 +150,14 @@ fn unsafe_code_is_listed_and_has_its_proof(files: &[File]) -> Vec<String> {
 
 test_rule!(
     unsafe_code_is_listed_and_has_its_proof,
-    ["crates/raft/src/log.rs" => "// SAFETY: it is fast.\nunsafe { read() }"] is "does not list",
+    ["crates/pure/raft/src/log.rs" => "// SAFETY: it is fast.\nunsafe { read() }"] is "does not list",
     [super::UNSAFE[0] => "unsafe { read() }"] is "no `SAFETY:`",
 );
 
 /// On macOS, only the syncs of `std::fs::File` flush the cache of the disk. `cargo xtask cross macos` finds other calls.
 fn calls_of_one_system_are_in_the_crate_os(files: &[File]) -> Vec<String> {
     let is_portable = |path: &str| {
-        path.starts_with("crates/") && path.contains("/src/") && !path.starts_with("crates/os/")
+        path.starts_with("crates/") && path.contains("/src/") && !path.starts_with("crates/io/os/")
     };
     uses(
         lines(files, is_portable),
@@ -178,7 +174,7 @@ fn calls_of_one_system_are_in_the_crate_os(files: &[File]) -> Vec<String> {
 
 test_rule!(
     calls_of_one_system_are_in_the_crate_os,
-    ["crates/os/src/linux.rs" => "use std::os::linux::net;", "crates/wal/src/fs.rs" => "rustix::fs::fdatasync(&file)?;"] is "fs.rs:1: fs::fdatasync",
+    ["crates/io/os/src/linux.rs" => "use std::os::linux::net;", "crates/io/wal/src/fs.rs" => "rustix::fs::fdatasync(&file)?;"] is "fs.rs:1: fs::fdatasync",
 );
 
 /// These calls fail on a non-blocking stream, or panic on bytes that are not UTF-8. `ferrite_os::stdio` and
@@ -203,6 +199,6 @@ fn programs_accept_any_stream_and_environment(files: &[File]) -> Vec<String> {
 
 test_rule!(
     programs_accept_any_stream_and_environment,
-    ["crates/ctl/src/main.rs" => "io::stdout().is_terminal();\nio::stdout().write_all(b);"] is ":2: io::stdout",
-    ["crates/server/src/main.rs" => "env::vars_os();\nenv::vars();"] is ":2: env::vars",
+    ["crates/tools/ctl/src/main.rs" => "io::stdout().is_terminal();\nio::stdout().write_all(b);"] is ":2: io::stdout",
+    ["crates/member/server/src/main.rs" => "env::vars_os();\nenv::vars();"] is ":2: env::vars",
 );

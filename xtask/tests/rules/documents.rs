@@ -2,17 +2,17 @@
 
 use std::path::Path;
 
-use super::{File, is_source_of, lines, parse};
+use super::{File, is_source_in, lines, parse};
 use crate::repo::root;
 
 const INDEX: &str = "docs/README.md";
 const MESSAGES: &str = "docs/reference/messages.md";
 /// The files whose errors are reasons to wait.
 const REASONS: [&str; 4] = [
-    "crates/lifecycle/src/reason.rs",
-    "crates/lifecycle/src/start.rs",
-    "crates/lifecycle/src/rejoin.rs",
-    "crates/lifecycle/src/join/admission.rs",
+    "crates/pure/lifecycle/src/reason.rs",
+    "crates/pure/lifecycle/src/start.rs",
+    "crates/pure/lifecycle/src/rejoin.rs",
+    "crates/pure/lifecycle/src/join/admission.rs",
 ];
 
 fn every_page_is_in_the_index(files: &[File]) -> Vec<String> {
@@ -82,7 +82,8 @@ fn error_texts(file: &File) -> Vec<String> {
 
 fn the_manual_has_each_reason_to_wait(files: &[File]) -> Vec<String> {
     let quotes = quoted_reasons(files);
-    let sources = || (files.iter()).filter(|(path, _)| is_source_of(path, &["lifecycle"]));
+    let sources =
+        || (files.iter()).filter(|(path, _)| is_source_in(path, &["crates/pure/lifecycle/"]));
     let missing = sources()
         .filter(|(path, _)| REASONS.contains(&path.as_str()))
         .flat_map(error_texts)
@@ -98,7 +99,7 @@ test_rule!(
     the_manual_has_each_reason_to_wait,
     [
         "docs/reference/messages.md" => "## Reasons to wait\n| `space` | `is full` | Free space. |",
-        "crates/lifecycle/src/reason.rs" =>
+        "crates/pure/lifecycle/src/reason.rs" =>
             r#"enum R { #[error("it is full")] A, #[error("{0}")] B(u8), #[error("it hangs. {}", spare())] C }"#,
     ] is "no row for \"it hangs. {}\"",
     ["docs/reference/messages.md" => "## Reasons to wait\n| `move` | `is a copy` | Stop it. |"] is "is a copy",

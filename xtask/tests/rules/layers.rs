@@ -1,66 +1,29 @@
 //! Which crates may depend on each other, and which features they may enable.
 
+use std::collections::BTreeMap;
+
 use toml::{Table, Value};
 
 use super::{File, Line, has_word, is_rust, lines};
 
+/// The folders of `crates`, from the innermost layer, and last the package that installs the programs.
+const LAYERS: [&str; 6] = [
+    PURE_CRATES,
+    IO_CRATES,
+    "crates/common/",
+    "crates/member/",
+    "crates/tools/",
+    "install/",
+];
+
 /// Pure crates: no I/O, clock, randomness, threads or async.
-pub const PURE_CRATES: &[&str] = &[
-    "proto",
-    "raft",
-    "mvcc",
-    "membership",
-    "lifecycle",
-    "controller",
-    "witness",
-    "apply",
-    "watch",
-    "lease",
-    "auth",
-    "metrics",
-    "failpoints",
-    "injected_bugs",
-    "gateway",
-    "go_text",
-    "kubernetes",
-];
+pub const PURE_CRATES: &str = "crates/pure/";
+
 /// Crates that do I/O. They do not depend on each other, except on `net`, which opens the sockets for all, and on `os`.
-pub const IO_CRATES: &[&str] = &["os", "net", "wal", "bolt", "peer", "http2", "tls", "token"];
-/// The programs and their libraries.
-const PROGRAM_CRATES: &[&str] = &[
-    "datadir",
-    "salvage",
-    "supervisor",
-    "node",
-    "settings",
-    "telemetry",
-    "api",
-    "process",
-    "server",
-    "client",
-    "cli",
-    "console",
-    "ctl",
-    "utl",
-    "proxy",
-    "backup",
-    "install",
-];
-/// Tools and tests. Nothing that ships depends on them.
-const NEVER_SHIPPED: &[&str] = &[
-    "testkit",
-    "conditions",
-    "fixtures",
-    "launch",
-    "dev",
-    "codegen",
-    "xtask",
-    "bench",
-    "sim",
-    "difftest",
-    "fuzz",
-    "shuttle_tests",
-];
+pub const IO_CRATES: &str = "crates/io/";
+
+/// The layer of tools and tests. Nothing that ships depends on them.
+const NEVER_SHIPPED: usize = LAYERS.len();
 
 /// External crates that a pure crate may use. `parking_lot` provides the lock of a shared view, which is held only
 /// briefly. `bcrypt` is a pure function that gets the salt as an argument. `time` only converts dates. The stubs of `tonic` are behind a
@@ -94,21 +57,25 @@ pub const TEST_FEATURES: [&str; 2] = [
     "test-controls",
 ];
 
-/// The layers, from the innermost.
-const LAYERS: [&[&str]; 4] = [PURE_CRATES, IO_CRATES, PROGRAM_CRATES, NEVER_SHIPPED];
-
-/// Returns the directory name of a crate of the workspace.
-fn directory(package: &str) -> Option<String> {
-    let name = match package {
-        "ferrite" => "install",
-        "xtask" => package,
-        _ => package.strip_prefix("ferrite-")?,
-    };
-    Some(name.replace('-', "_"))
+/// Returns the position of a manifest's layer in `LAYERS`.
+fn layer(path: &str) -> Option<usize> {
+    let shipped = LAYERS.iter().position(|folder| path.starts_with(folder));
+    shipped.or((!path.starts_with("crates/")).then_some(NEVER_SHIPPED))
 }
 
-fn layer(directory: &str) -> Option<&'static [&'static str]> {
-    LAYERS.into_iter().find(|layer| layer.contains(&directory))
+/// Returns the path and the contents of each manifest of the workspace, by the name of its package.
+fn manifests(files: &[File]) -> BTreeMap<String, (&str, Table)> {
+    // Manifests further down belong to foreign clients and libFuzzer, outside the workspace.
+    let is_member = |path: &str| path.starts_with("crates/") || path.matches('/').count() <= 2;
+    let files = files.iter();
+    files
+        .filter(|(path, _)| path.ends_with("/Cargo.toml") && is_member(path))
+        .map(|(path, text)| {
+            let manifest: Table = text.parse().unwrap_or_else(|why| panic!("{path}: {why}"));
+            let name = manifest["package"]["name"].as_str().unwrap_or_default();
+            (name.to_owned(), (path.as_str(), manifest))
+        })
+        .collect()
 }
 
 /// Returns the dependencies of a manifest, except those of tests, which may use any crate.
@@ -123,34 +90,26 @@ fn dependencies(manifest: &Table) -> impl Iterator<Item = (&String, &Value)> {
 }
 
 fn crates_depend_inwards_only(files: &[File]) -> Vec<String> {
-    let depth = |layer: &[&str]| LAYERS.iter().position(|one| *one == layer);
+    let manifests = manifests(files);
     let mut violations = Vec::new();
-    for (path, text) in files {
-        // Manifests further down belong to foreign clients and libFuzzer, outside the workspace.
-        if !path.ends_with("/Cargo.toml") || path.matches('/').count() > 2 {
-            continue;
-        }
-        let manifest: Table = text.parse().unwrap_or_else(|why| panic!("{path}: {why}"));
-        let name = manifest["package"]["name"].as_str().unwrap_or_default();
-        let Some(from) = directory(name).as_deref().and_then(layer) else {
+    for (name, (path, manifest)) in &manifests {
+        let Some(from) = layer(path) else {
             violations.push(format!("{name} has no layer in rules/layers.rs"));
             continue;
         };
-        for (other, options) in dependencies(&manifest) {
-            let Some(other_directory) = directory(other) else {
+        let (is_pure, is_io) = (path.starts_with(PURE_CRATES), path.starts_with(IO_CRATES));
+        for (other, options) in dependencies(manifest) {
+            let Some((other_path, _)) = manifests.get(other) else {
                 let is_optional = options.get("optional") == Some(&Value::Boolean(true));
-                if from == PURE_CRATES && !PURE.contains(&other.as_str()) && !is_optional {
+                if is_pure && !PURE.contains(&other.as_str()) && !is_optional {
                     violations.push(format!("{name} is pure and depends on {other}"));
                 }
                 continue;
             };
-            let Some(to) = layer(&other_directory) else {
-                continue;
-            };
-            let is_between_io = from == IO_CRATES
-                && to == IO_CRATES
-                && !["net", "os"].contains(&other_directory.as_str());
-            if depth(to) > depth(from) || is_between_io {
+            let is_between_io = is_io
+                && other_path.starts_with(IO_CRATES)
+                && !["ferrite-net", "ferrite-os"].contains(&other.as_str());
+            if layer(other_path) > Some(from) || is_between_io {
                 violations.push(format!("{name} must not depend on {other}"));
             }
             let features = options.get("features").and_then(Value::as_array);
@@ -158,7 +117,7 @@ fn crates_depend_inwards_only(files: &[File]) -> Vec<String> {
             if from != NEVER_SHIPPED && TEST_FEATURES.into_iter().any(enables) {
                 violations.push(format!("{name} ships a test feature of {other}"));
             }
-            if enables("grpc") && depth(from) < depth(PROGRAM_CRATES) {
+            if enables("grpc") && (is_pure || is_io) {
                 violations.push(format!("{name} enables the gRPC stubs of {other}"));
             }
         }
@@ -169,15 +128,28 @@ fn crates_depend_inwards_only(files: &[File]) -> Vec<String> {
 test_rule!(
     crates_depend_inwards_only,
     ["crates/new/Cargo.toml" => "package.name = 'ferrite-new'"] is "has no layer",
-    ["crates/raft/Cargo.toml" => "package.name = 'ferrite-raft'\n[dependencies]\nferrite-wal.workspace = true"]
-        is "must not depend on ferrite-wal",
-    ["crates/wal/Cargo.toml" => "package.name = 'ferrite-wal'\n[dependencies]\nferrite-bolt = {}\nferrite-net = {}"]
-        is "must not depend on ferrite-bolt",
-    ["crates/node/Cargo.toml" => "package.name = 'ferrite-node'\n[target.'cfg(unix)'.dependencies]\nferrite-sim = {}"]
-        is "must not depend on ferrite-sim",
-    ["crates/raft/Cargo.toml" => "package.name = 'ferrite-raft'\n[dependencies]\ntokio = '1'"] is "is pure and depends on tokio",
-    ["crates/wal/Cargo.toml" => "package.name = 'ferrite-wal'\n[dependencies]\nferrite-proto.features = ['grpc']"] is "gRPC stubs",
-    ["crates/node/Cargo.toml" => "package.name = 'ferrite-node'\n[dependencies]\nferrite-wal.features = ['simulated-disk']"] is "a test feature",
+    [
+        "crates/pure/raft/Cargo.toml" => "package.name = 'ferrite-raft'\n[dependencies]\nferrite-wal.workspace = true",
+        "crates/io/wal/Cargo.toml" => "package.name = 'ferrite-wal'",
+    ] is "must not depend on ferrite-wal",
+    [
+        "crates/io/wal/Cargo.toml" => "package.name = 'ferrite-wal'\n[dependencies]\nferrite-bolt = {}\nferrite-net = {}",
+        "crates/io/bolt/Cargo.toml" => "package.name = 'ferrite-bolt'",
+        "crates/io/net/Cargo.toml" => "package.name = 'ferrite-net'",
+    ] is "must not depend on ferrite-bolt",
+    [
+        "crates/member/node/Cargo.toml" => "package.name = 'ferrite-node'\n[target.'cfg(unix)'.dependencies]\nferrite-sim = {}",
+        "testing/sim/Cargo.toml" => "package.name = 'ferrite-sim'",
+    ] is "must not depend on ferrite-sim",
+    ["crates/pure/raft/Cargo.toml" => "package.name = 'ferrite-raft'\n[dependencies]\ntokio = '1'"] is "is pure and depends on tokio",
+    [
+        "crates/io/wal/Cargo.toml" => "package.name = 'ferrite-wal'\n[dependencies]\nferrite-proto.features = ['grpc']",
+        "crates/pure/proto/Cargo.toml" => "package.name = 'ferrite-proto'",
+    ] is "gRPC stubs",
+    [
+        "crates/member/node/Cargo.toml" => "package.name = 'ferrite-node'\n[dependencies]\nferrite-wal.features = ['simulated-disk']",
+        "crates/io/wal/Cargo.toml" => "package.name = 'ferrite-wal'",
+    ] is "a test feature",
 );
 
 /// The beginning of an injected bug in the source.
@@ -197,13 +169,13 @@ fn injected_bugs_are_few_and_in_no_program_that_ships(files: &[File]) -> Vec<Str
             violations.push(line.violation("enables the injected bugs"));
         }
         let is_default = text.trim_start().starts_with("default");
-        if is_default && (is_simulator || path == "crates/injected_bugs/Cargo.toml") {
+        if is_default && (is_simulator || path == "crates/pure/injected_bugs/Cargo.toml") {
             violations.push(line.violation("a default feature"));
         }
     }
     for (path, text) in files {
         let count = text.matches(INJECTED_BUG).count();
-        let ships = path.starts_with("crates/") && !path.starts_with("crates/injected_bugs/");
+        let ships = path.starts_with("crates/") && !path.starts_with("crates/pure/injected_bugs/");
         if ships && is_rust(path) && count > INJECTED_BUGS_MAX {
             violations.push(format!("{path}: {count} injected bugs in one file"));
         }
@@ -213,10 +185,10 @@ fn injected_bugs_are_few_and_in_no_program_that_ships(files: &[File]) -> Vec<Str
 
 test_rule!(
     injected_bugs_are_few_and_in_no_program_that_ships,
-    ["crates/node/Cargo.toml" => "ferrite-injected-bugs = { workspace = true, features = ['on'] }"] is "enables",
-    ["crates/node/Cargo.toml" => "mutations = ['ferrite-injected-bugs/on']"] is "enables",
+    ["crates/member/node/Cargo.toml" => "ferrite-injected-bugs = { workspace = true, features = ['on'] }"] is "enables",
+    ["crates/member/node/Cargo.toml" => "mutations = ['ferrite-injected-bugs/on']"] is "enables",
     ["testing/sim/Cargo.toml" => "default = ['mutations']"] is "a default feature",
-    ["crates/raft/src/log.rs" => "if injected_bug!(\"name\") {}\n".repeat(5)] is "5 injected bugs",
+    ["crates/pure/raft/src/log.rs" => "if injected_bug!(\"name\") {}\n".repeat(5)] is "5 injected bugs",
 );
 
 /// After a renaming, a rule would look for something that no file contains.
@@ -226,12 +198,8 @@ fn the_names_that_the_rules_look_for_exist() {
     let shipped = lines(&files, |path| path.starts_with("crates/"));
     let bugs = shipped.filter(|line| line.text.contains(INJECTED_BUG));
     assert!(bugs.count() > 20, "few files contain {INJECTED_BUG}");
-    for name in [PURE_CRATES, IO_CRATES, PROGRAM_CRATES].concat() {
-        let parent = if name == "install" { "" } else { "crates/" };
-        let manifest = format!("{parent}{name}/Cargo.toml");
-        assert!(
-            files.iter().any(|(path, _)| *path == manifest),
-            "{manifest}"
-        );
+    for folder in LAYERS {
+        let exists = files.iter().any(|(path, _)| path.starts_with(folder));
+        assert!(exists, "{folder}");
     }
 }

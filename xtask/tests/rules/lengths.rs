@@ -108,14 +108,14 @@ fn function_of(lines: usize) -> String {
 
 test_rule!(
     no_new_function_has_more_than_100_lines,
-    ["crates/wal/src/a.rs" => super::function_of(100), "crates/wal/src/b.rs" => super::function_of(101)] is "b.rs: wal run has 101 lines",
-    ["crates/wal/src/a.rs" => format!("impl Log {{ {} }}", super::function_of(101))] is "wal Log::run",
+    ["crates/io/wal/src/a.rs" => super::function_of(100), "crates/io/wal/src/b.rs" => super::function_of(101)] is "b.rs: wal run has 101 lines",
+    ["crates/io/wal/src/a.rs" => format!("impl Log {{ {} }}", super::function_of(101))] is "wal Log::run",
     [
         super::EXCEPTIONS => "wal run 101",
-        "crates/wal/src/a.rs" => super::function_of(101),
-        "crates/wal/src/b.rs" => super::function_of(102),
+        "crates/io/wal/src/a.rs" => super::function_of(101),
+        "crates/io/wal/src/b.rs" => super::function_of(102),
     ] is "b.rs",
-    [super::EXCEPTIONS => "wal run 101", "crates/wal/src/a.rs" => super::function_of(100)] is "remove \"wal run 101\"",
-    [super::EXCEPTIONS => "wal run 102", "crates/wal/src/a.rs" => super::function_of(103)] is "has grown from 102 to 103",
-    [super::EXCEPTIONS => "wal run 102", "crates/wal/src/a.rs" => super::function_of(101)] is "record \"wal run 101\"",
+    [super::EXCEPTIONS => "wal run 101", "crates/io/wal/src/a.rs" => super::function_of(100)] is "remove \"wal run 101\"",
+    [super::EXCEPTIONS => "wal run 102", "crates/io/wal/src/a.rs" => super::function_of(103)] is "has grown from 102 to 103",
+    [super::EXCEPTIONS => "wal run 102", "crates/io/wal/src/a.rs" => super::function_of(101)] is "record \"wal run 101\"",
 );

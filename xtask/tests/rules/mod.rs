@@ -72,10 +72,9 @@ fn is_rust(path: &str) -> bool {
     path.ends_with(".rs") && !path.contains("/src/gen/")
 }
 
-/// Whether the file is a source of one of these crates in `crates`.
-fn is_source_of(path: &str, crates: &[&str]) -> bool {
-    let name = (path.strip_prefix("crates/")).and_then(|rest| rest.split_once("/src/"));
-    is_rust(path) && name.is_some_and(|(name, _)| crates.contains(&name))
+/// Whether the file is a source of a crate in one of these folders.
+fn is_source_in(path: &str, folders: &[&str]) -> bool {
+    is_rust(path) && path.contains("/src/") && folders.iter().any(|it| path.starts_with(it))
 }
 
 /// Whether `line` contains `word`, and not only as a part of a longer name.

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::{File, has_word, imports};
 
-/// The folders of `crates/api/src`. Each may import only those after it.
+/// The folders of `crates/member/api/src`. Each may import only those after it.
 const API: &[&str] = &["http", "grpc", "net"];
 
-/// The same for `crates/node/src`, in which the last three are files.
+/// The same for `crates/member/node/src`, in which the last three are files.
 const NODE: &[&str] = &[
     "background",
     "handle",
@@ -59,25 +59,25 @@ fn upward_imports(files: &[File], source: &str, order: &[&str], roots: &[&str]) 
 }
 
 fn folders_of_the_api_import_downwards_only(files: &[File]) -> Vec<String> {
-    upward_imports(files, "crates/api/src/", API, &["lib.rs"])
+    upward_imports(files, "crates/member/api/src/", API, &["lib.rs"])
 }
 
 test_rule!(
     folders_of_the_api_import_downwards_only,
-    ["crates/api/src/grpc/router.rs" => "use crate::{net::Listener, http::Router};"] is "imports http::Router",
-    ["crates/api/src/misc/mod.rs" => ""] is "has no place",
+    ["crates/member/api/src/grpc/router.rs" => "use crate::{net::Listener, http::Router};"] is "imports http::Router",
+    ["crates/member/api/src/misc/mod.rs" => ""] is "has no place",
 );
 
 fn folders_of_the_node_import_downwards_only(files: &[File]) -> Vec<String> {
-    upward_imports(files, "crates/node/src/", NODE, &["lib.rs"])
+    upward_imports(files, "crates/member/node/src/", NODE, &["lib.rs"])
 }
 
 test_rule!(
     folders_of_the_node_import_downwards_only,
-    ["crates/node/src/stage/log.rs" => "use super::super::recovery::Marker;\nuse crate::state::Status;"] is "imports recovery::Marker",
-    ["crates/node/src/config.rs" => "use crate::background::Retention;"] is "imports background",
-    ["crates/node/src/lib.rs" => "pub use handle::{Node, Options};", "crates/node/src/stage/raft.rs" => "use crate::Node;"] is "imports Node",
-    ["crates/node/src/helpers.rs" => ""] is "has no place",
+    ["crates/member/node/src/stage/log.rs" => "use super::super::recovery::Marker;\nuse crate::state::Status;"] is "imports recovery::Marker",
+    ["crates/member/node/src/config.rs" => "use crate::background::Retention;"] is "imports background",
+    ["crates/member/node/src/lib.rs" => "pub use handle::{Node, Options};", "crates/member/node/src/stage/raft.rs" => "use crate::Node;"] is "imports Node",
+    ["crates/member/node/src/helpers.rs" => ""] is "has no place",
 );
 
 fn modules_do_not_import_each_other(files: &[File]) -> Vec<String> {

@@ -22,8 +22,8 @@ fn tests_are_skipped_only_by_ignore_with_a_known_reason(files: &[File]) -> Vec<S
 
 test_rule!(
     tests_are_skipped_only_by_ignore_with_a_known_reason,
-    ["crates/wal/tests/oracle.rs" => "eprintln!(\"SKIPPED: no etcd\");\nreturn;"] is "skips itself",
-    ["crates/wal/tests/log.rs" => "#[ignore]"] is "neither",
-    ["crates/wal/tests/log.rs" => "#[ignore = \"long run\"]\n#[ignore = \"flaky\"]"] is ":2: the reason \"flaky\"",
-    ["crates/wal/tests/log.rs" => "#[ignore = \"needs docker, luck\"]"] is "\"luck\"",
+    ["crates/io/wal/tests/oracle.rs" => "eprintln!(\"SKIPPED: no etcd\");\nreturn;"] is "skips itself",
+    ["crates/io/wal/tests/log.rs" => "#[ignore]"] is "neither",
+    ["crates/io/wal/tests/log.rs" => "#[ignore = \"long run\"]\n#[ignore = \"flaky\"]"] is ":2: the reason \"flaky\"",
+    ["crates/io/wal/tests/log.rs" => "#[ignore = \"needs docker, luck\"]"] is "\"luck\"",
 );

@@ -15,7 +15,7 @@ fn nothing_unfinished_is_left(files: &[File]) -> Vec<String> {
 
 test_rule!(
     nothing_unfinished_is_left,
-    ["crates/raft/src/log.rs" => concat!("// TO", "DO: check the term")] is "open an issue",
+    ["crates/pure/raft/src/log.rs" => concat!("// TO", "DO: check the term")] is "open an issue",
 );
 
 fn no_machine_and_no_mirror_is_named(files: &[File]) -> Vec<String> {
@@ -75,6 +75,6 @@ fn etcd_and_ferrite_are_called_by_their_names(files: &[File]) -> Vec<String> {
 test_rule!(
     etcd_and_ferrite_are_called_by_their_names,
     ["docs/compat.md" => "Two hours.\nThe original answers first.", "LICENSE" => "the original"] is "compat.md:2",
-    ["crates/wal/tests/log.rs" => "fn ours_is_equal() {}"] is "\"ours\"",
-    ["crates/wal/tests/log.rs" => "let theirs = 1;"] is "\"theirs\"",
+    ["crates/io/wal/tests/log.rs" => "fn ours_is_equal() {}"] is "\"ours\"",
+    ["crates/io/wal/tests/log.rs" => "let theirs = 1;"] is "\"theirs\"",
 );

@@ -88,8 +88,8 @@ fn snapshot(data: &[u8]) -> raftpb::Snapshot {
 
 fn seeds() -> Vec<Vec<u8>> {
     let captured: [&[u8]; 2] = [
-        include_bytes!("../../../../crates/wal/tests/fixtures/etcd-3.5.1.snap"),
-        include_bytes!("../../../../crates/wal/tests/fixtures/etcd-3.4.23.snap"),
+        include_bytes!("../../../../crates/io/wal/tests/fixtures/etcd-3.5.1.snap"),
+        include_bytes!("../../../../crates/io/wal/tests/fixtures/etcd-3.4.23.snap"),
     ];
     let mut seeds = Vec::new();
     for file in captured {

@@ -204,8 +204,10 @@ fn segment_seeds() -> Vec<Vec<u8>> {
         cluster_id: 22,
     };
     let mut seeds = vec![
-        include_bytes!("../../../../crates/wal/tests/fixtures/etcd-3.5.1-one-member.wal").to_vec(),
-        include_bytes!("../../../../crates/wal/tests/fixtures/etcd-3.4.23-one-member.wal").to_vec(),
+        include_bytes!("../../../../crates/io/wal/tests/fixtures/etcd-3.5.1-one-member.wal")
+            .to_vec(),
+        include_bytes!("../../../../crates/io/wal/tests/fixtures/etcd-3.4.23-one-member.wal")
+            .to_vec(),
     ];
     if let Ok(mut wal) = Wal::create(Path::new(DIR), &metadata, options(&fs)) {
         let entries: Vec<raftpb::Entry> = (1..4).map(|i| entry(i, 1, &[1; 30])).collect();

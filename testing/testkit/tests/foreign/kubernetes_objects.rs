@@ -230,7 +230,7 @@ fn go(verb: &str, arguments: &[&str]) -> String {
 #[test]
 #[ignore = "long run, needs go"]
 fn random_objects_of_every_kind_are_printed_as_the_libraries_of_kubectl_print_them() {
-    let table = include_str!("../../../../crates/kubernetes/src/schema.txt");
+    let table = include_str!("../../../../crates/pure/kubernetes/src/schema.txt");
     go("vet", &[]);
     assert!(
         go("run", &["table"]) == table,

@@ -1,6 +1,6 @@
-// Command schema generates the table of crates/kubernetes from the module k8s.io/api, and samples that test its reader.
+// Command schema generates the table of crates/pure/kubernetes from the module k8s.io/api, and samples that test its reader.
 //
-//	go run ./schema table > ../../../../crates/kubernetes/src/schema.txt
+//	go run ./schema table > ../../../../crates/pure/kubernetes/src/schema.txt
 //	go run ./schema samples
 //
 // It reads the tags of the Go types, from which Kubernetes generates its .proto files. Only the tags say which fields are

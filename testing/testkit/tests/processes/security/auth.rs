@@ -960,7 +960,7 @@ async fn a_login_works_with_the_largest_limits_for_tokens_and_requests() {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 async fn jwts_are_valid_across_a_mixed_cluster_until_roles_change() {
     let _turn = beside_others().await;
-    let keys = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/token/tests/keys");
+    let keys = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/io/token/tests/keys");
     let flag = format!(
         "--auth-token=jwt,pub-key={0}/rsa.pub.pem,priv-key={0}/rsa.pem,sign-method=RS256,ttl=10m",
         keys.display()

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 
 use crate::beside_others;
 
-#[path = "../../../../../crates/tls/tests/tls/cases/mod.rs"]
+#[path = "../../../../../crates/io/tls/tests/tls/cases/mod.rs"]
 mod cases;
 
 const REJECTED: &str = "rejected connection on client endpoint";

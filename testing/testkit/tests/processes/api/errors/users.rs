@@ -382,7 +382,7 @@ async fn a_member_with_only_a_public_key_issues_no_token() {
     for kind in [ServerKind::Ferrite, ServerKind::Etcd] {
         let public = concat!(
             env!("CARGO_MANIFEST_DIR"),
-            "/../../crates/token/tests/keys/ec256.pub.pem"
+            "/../../crates/io/token/tests/keys/ec256.pub.pem"
         );
         let flag = format!("--auth-token=jwt,pub-key={public},sign-method=ES256");
         let cluster = Cluster::builder()
