@@ -50,11 +50,11 @@ pub struct Collector {
 /// Which names the attributes of calls have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CallAttributes {
-    /// etcd's names, and those of OpenTelemetry that etcd does not use for something else.
-    Etcd,
-    /// etcd's names and OpenTelemetry's. `rpc.method` has OpenTelemetry's meaning.
+    /// The old names and the current ones. `rpc.method` has its old meaning.
+    Old,
+    /// The old names and the current ones. `rpc.method` has its current meaning, as in etcd 3.7.
     Both,
-    /// OpenTelemetry's names.
+    /// The current names.
     Current,
 }
 
@@ -306,10 +306,10 @@ fn call_attributes(variables: &Variables<'_>) -> CallAttributes {
         .get("OTEL_SEMCONV_STABILITY_OPT_IN")
         .unwrap_or_default();
     let has = |wanted: &str| chosen.split(',').any(|word| word.trim() == wanted);
-    match (has("rpc/dup"), has("rpc")) {
-        (true, _) => CallAttributes::Both,
-        (false, true) => CallAttributes::Current,
-        (false, false) => CallAttributes::Etcd,
+    match ["rpc/dup", "rpc/old", "rpc"].map(has) {
+        [false, true, _] => CallAttributes::Old,
+        [false, false, true] => CallAttributes::Current,
+        _ => CallAttributes::Both,
     }
 }
 

@@ -28,6 +28,8 @@ use queue::{Enqueue, SpanQueue};
 
 /// Maximum length of `traceparent` and `tracestate` in bytes; a longer one is ignored. Every span has a copy of the state.
 const HEADER_BYTES_MAX: usize = 512;
+/// The length of a valid `traceparent`. The SDK would fill up shorter IDs with zeros.
+const TRACEPARENT_BYTES_MIN: usize = 55;
 /// Maximum number of key bytes in an attribute. Spans wait in a queue, and a key can be larger than a megabyte.
 const KEY_BYTES_MAX: usize = 4_096;
 /// Name of a span that is not exported.
@@ -69,7 +71,8 @@ struct Headers<'a>(&'a HeaderMap);
 impl Extractor for Headers<'_> {
     fn get(&self, key: &str) -> Option<&str> {
         let value = self.0.get(key)?.to_str().ok();
-        value.filter(|value| value.len() <= HEADER_BYTES_MAX)
+        let is_short = |value: &str| key == "traceparent" && value.len() < TRACEPARENT_BYTES_MIN;
+        value.filter(|value| value.len() <= HEADER_BYTES_MAX && !is_short(value))
     }
 
     fn keys(&self) -> Vec<&str> {
@@ -221,14 +224,14 @@ fn call_attributes(names: CallAttributes, name: &str) -> Vec<KeyValue> {
         attributes.push(text("rpc.system", "grpc"));
         if let Some((service, method)) = name.rsplit_once('/') {
             attributes.push(text("rpc.service", service));
-            // OpenTelemetry's attribute of this name contains the service as well.
-            if names == CallAttributes::Etcd {
+            // The current attribute of this name contains the service as well.
+            if names == CallAttributes::Old {
                 attributes.push(text("rpc.method", method));
             }
         }
     }
     attributes.push(text("rpc.system.name", "grpc"));
-    if names != CallAttributes::Etcd {
+    if names != CallAttributes::Old {
         attributes.push(text("rpc.method", name));
     }
     attributes
@@ -306,6 +309,14 @@ mod tests {
     }
 
     #[test]
+    fn a_traceparent_with_short_ids_is_ignored() {
+        let mut headers = HeaderMap::new();
+        headers.insert("traceparent", "00-8-b-1".parse().expect("text"));
+        let parent = TraceContextPropagator::new().extract(&Headers(&headers));
+        assert!(!parent.span().span_context().is_valid());
+    }
+
+    #[test]
     fn span_attributes_follow_the_selected_naming_convention() {
         let keys = |names| -> Vec<(String, String)> {
             let attributes = call_attributes(names, "etcdserverpb.KV/Put").into_iter();
@@ -319,18 +330,18 @@ mod tests {
                 .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
                 .collect()
         };
-        let etcd = [("rpc.system", "grpc"), ("rpc.service", "etcdserverpb.KV")];
+        let old = [("rpc.system", "grpc"), ("rpc.service", "etcdserverpb.KV")];
         let current = [
             ("rpc.system.name", "grpc"),
             ("rpc.method", "etcdserverpb.KV/Put"),
         ];
         assert_eq!(
-            keys(CallAttributes::Etcd),
-            owned(&[etcd[0], etcd[1], ("rpc.method", "Put"), current[0]])
+            keys(CallAttributes::Old),
+            owned(&[old[0], old[1], ("rpc.method", "Put"), current[0]])
         );
         assert_eq!(
             keys(CallAttributes::Both),
-            owned(&[etcd[0], etcd[1], current[0], current[1]])
+            owned(&[old[0], old[1], current[0], current[1]])
         );
         assert_eq!(keys(CallAttributes::Current), owned(&current));
         assert_eq!(

@@ -302,8 +302,8 @@ async fn every_kind_of_request_has_its_spans() {
         &[
             ("rpc.system", "\"grpc\""),
             ("rpc.service", "\"etcdserverpb.KV\""),
-            ("rpc.method", "\"Put\""),
             ("rpc.system.name", "\"grpc\""),
+            ("rpc.method", "\"etcdserverpb.KV/Put\""),
             ("rpc.grpc.status_code", "0"),
             ("rpc.response.status_code", "\"OK\""),
         ],
