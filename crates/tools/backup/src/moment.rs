@@ -237,7 +237,7 @@ pub fn parse_span(text: &str) -> Result<Duration, Error> {
     let span = friendly_duration(&text.trim().to_ascii_lowercase());
     span.filter(|_| is_clear && is_plain).ok_or_else(|| {
         Error::Time(format!(
-            "{text:?} is not a duration: write 14d, 12h, 1h30m or 10s"
+            "{text:?} is not a duration: write 14d, 12h, 1h30m or 10s, with the larger unit first and no fraction of a day"
         ))
     })
 }

@@ -176,6 +176,17 @@ mod tests {
     }
 
     #[test]
+    fn a_timeout_without_a_unit_is_refused_by_name() {
+        let mut environment = Environment::default();
+        environment.set("AWS_CONNECT_TIMEOUT", "5");
+        let refusal = AWS.settings::<AmazonS3ConfigKey>(&environment).err();
+        assert_eq!(
+            refusal.map(|error| error.0).as_deref(),
+            Some("AWS_CONNECT_TIMEOUT needs a unit, as in 5s")
+        );
+    }
+
+    #[test]
     fn the_variable_for_dual_stack_endpoints_is_ignored() {
         let name = "USE_DUALSTACK_ENDPOINT";
         assert_eq!(count::<AmazonS3ConfigKey>(&AWS, name), Ok(0));

@@ -98,6 +98,9 @@ pub fn check(name: &str, value: &str) -> Result<(), Invalid> {
             "{name} contains a character that is not ASCII"
         )));
     }
+    if ends_with(&["_CONNECT_TIMEOUT"]) && !value.contains(char::is_alphabetic) {
+        return Err(Invalid(format!("{name} needs a unit, as in 5s")));
+    }
     match ends_with(&SERVERS) {
         true => check_server(name, value),
         false => Ok(()),
