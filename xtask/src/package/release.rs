@@ -98,7 +98,7 @@ fn traces() -> [String; 2] {
 
 fn contains(file: &Path, words: &[u8]) -> Result<bool> {
     let bytes = std::fs::read(file).map_err(Error::io(file.display()))?;
-    Ok(bytes.windows(words.len()).any(|window| window == words))
+    Ok(memchr::memmem::find(&bytes, words).is_some())
 }
 
 /// Returns the highest version of glibc whose symbols a program requires; `None` if they are linked statically.
