@@ -72,6 +72,11 @@ use std::time::{Duration, Instant};
 /// The time limit of every wait. It only ends a test that hangs, so it is long enough for a busy machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The shortest pause between two probes of a condition.
+const POLL_MIN: Duration = Duration::from_millis(10);
+/// The longest pause between two probes of a condition.
+const POLL_MAX: Duration = Duration::from_millis(100);
+
 /// A member logs this when its data differs from that of another member.
 pub const DATA_DIFFERS: &str = "the data of this member differs";
 
@@ -129,7 +134,9 @@ async fn poll<T, Fut: Future<Output = Option<T>>>(
         if found.is_some() || start.elapsed() >= within {
             return found;
         }
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        // Most probes are calls. In a long wait they would take more processor time than the rest of the test.
+        let pause = (start.elapsed() / 16).clamp(POLL_MIN, POLL_MAX);
+        tokio::time::sleep(pause).await;
     }
 }
 
