@@ -122,8 +122,9 @@ fn java(dir: &Path) -> Result<()> {
             .current_dir(sources().join("java")),
     )?;
     let script = dir.join("jetcd-client");
+    // In such short runs, Java's optimising compiler takes more time than it saves.
     let text = format!(
-        "#!/bin/sh\nexec java -cp '{0}/classes:{0}/lib/*' JetcdClient \"$@\"\n",
+        "#!/bin/sh\nexec java -XX:TieredStopAtLevel=1 -cp '{0}/classes:{0}/lib/*' JetcdClient \"$@\"\n",
         built.display()
     );
     std::fs::write(&script, text).map_err(Error::io(script.display()))?;

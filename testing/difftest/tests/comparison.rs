@@ -1,4 +1,4 @@
-//! Sends random sequences to etcd 3.5.1 and to Ferrite, and checks that injected errors are found.
+//! Sends random sequences to etcd and to Ferrite, and checks that injected errors are found.
 //!
 //! `FERRITE_SEED` sets the seed and `FERRITE_SEQUENCES` the number of sequences. A difference is printed as a
 //! script, with the command that repeats it.
@@ -8,8 +8,8 @@ use std::time::Duration;
 use ferrite_difftest::{Areas, Call, Fault, Pair, Route, Session, Settings, generate};
 use ferrite_testkit::ServerKind;
 
-/// Number of sequences. It does not depend on the speed of the machine.
-const SEQUENCES: u64 = 1_000;
+/// Number of sequences outside the long runs. It does not depend on the speed of the machine.
+const SEQUENCES: u64 = 200;
 
 /// Time limit for a very busy machine. Exceeding it is a failure, not a shorter run.
 const WITHIN: Duration = Duration::from_mins(15);
@@ -79,7 +79,7 @@ fn compare(route: Route, sequences: u64) {
 const UNSEEN_MAX: u64 = 300;
 
 #[tokio::test]
-#[ignore = "needs ETCD_ORACLE_DIR"]
+#[ignore = "long run, needs ETCD_ORACLE_DIR"]
 async fn an_injected_error_in_any_response_type_is_detected() {
     let mut pair = Pair::start(ServerKind::Etcd, Route::Direct).await;
     pair.timeout = Duration::from_secs(2);

@@ -8,7 +8,8 @@ use crate::needs::{self, Needs, Reason};
 use crate::{in_ci, quick_tier};
 
 /// The variables that make tests run for longer in [`Tier::Long`], unless the user has set them.
-pub const LONG_VARIABLES: [(&str, &str); 7] = [
+pub const LONG_VARIABLES: [(&str, &str); 8] = [
+    ("FERRITE_SEQUENCES", "1000"),
     ("FERRITE_MODEL_FAULTS", "4"),
     ("FERRITE_SIM_SEEDS", "50000"),
     ("FERRITE_SEEDS", "20000"),

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Mutex;
 
 use ferrite_testkit::calls::{compact, put};
@@ -105,6 +106,17 @@ async fn no_restore_or_verification_succeeds_with_less() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_run_keeps_the_history_and_reports_a_lasting_failure() {
+    runs_survive_faults(1..=1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long run"]
+async fn a_run_keeps_the_history_if_a_later_call_of_a_kind_fails() {
+    runs_survive_faults(2..=CALLS_MAX).await;
+}
+
+/// Makes one run for each fault of the calls with these numbers.
+async fn runs_survive_faults(numbers: RangeInclusive<usize>) {
     let (cluster, client) = one_member().await;
     let objects = old_backup(&cluster, &client).await;
     // Each run tries to continue the last series, and must then begin a new one.
@@ -112,7 +124,6 @@ async fn a_run_keeps_the_history_and_reports_a_lasting_failure() {
         compact(&client, put(&client, "k", "unsaved").await).await;
     }
     let mut faults = faults(&run_with(&cluster, &objects, None).await);
-    faults.retain(|fault| fault.number <= CALLS_MAX);
     for kind in [
         "PUT series.json",
         "PUT full-",
@@ -122,6 +133,8 @@ async fn a_run_keeps_the_history_and_reports_a_lasting_failure() {
     ] {
         assert!(faults.iter().any(|fault| fault.kind == kind), "{kind}");
     }
+    faults.retain(|fault| numbers.contains(&fault.number));
+    assert!(!faults.is_empty());
     let (faults, runtime) = (Mutex::new(faults), Handle::current());
     let next = || faults.lock().expect("no panic").pop();
     std::thread::scope(|scope| {

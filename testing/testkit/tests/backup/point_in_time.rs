@@ -291,7 +291,7 @@ async fn every_revision_of_an_etcd_cluster_is_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ETCD_ORACLE_DIR, ETCD_34"]
+#[ignore = "long run, needs ETCD_ORACLE_DIR, ETCD_34"]
 async fn every_revision_of_an_etcd_3_4_cluster_is_restored() {
     exact(&[ServerKind::Etcd34]).await;
 }

@@ -92,7 +92,7 @@ fn survives_with_three_members() {
 }
 
 #[test]
-#[ignore = "needs root, tun, fuse, mkfs"]
+#[ignore = "long run, needs root, tun, fuse, mkfs"]
 fn survives_with_five_members() {
     survives(Kind::of("ferrite ferrite ferrite ferrite ferrite"));
 }
@@ -107,7 +107,7 @@ fn survives_with_join() {
 }
 
 #[test]
-#[ignore = "needs root, tun, fuse, mkfs"]
+#[ignore = "long run, needs root, tun, fuse, mkfs"]
 fn survives_with_priorities() {
     survives(Kind::of("ferrite:2 ferrite ferrite:0"));
 }
@@ -125,19 +125,19 @@ fn survives_with_etcd_3_6_and_3_7() {
 }
 
 #[test]
-#[ignore = "needs root, tun, fuse, mkfs, ETCD_ORACLE_DIR"]
+#[ignore = "long run, needs root, tun, fuse, mkfs, ETCD_ORACLE_DIR"]
 fn survives_with_priorities_beside_etcd_3_7() {
     survives(Kind::of("ferrite:2 ferrite:0 etcd-3.7"));
 }
 
 #[test]
-#[ignore = "needs root, tun, fuse, mkfs, ETCD_36_DIR"]
+#[ignore = "long run, needs root, tun, fuse, mkfs, ETCD_36_DIR"]
 fn survives_with_a_witness_beside_etcd_3_6() {
     survives(Kind::of("ferrite etcd-3.6 witness"));
 }
 
 #[test]
-#[ignore = "needs root, tun, fuse, mkfs, ETCD_ORACLE_DIR"]
+#[ignore = "long run, needs root, tun, fuse, mkfs, ETCD_ORACLE_DIR"]
 fn survives_with_a_witness_beside_etcd_3_7() {
     survives(Kind::of("ferrite etcd-3.7 witness"));
 }

@@ -329,7 +329,9 @@ fn the_unit_and_the_data_survive_the_removal_and_the_purge_of_etcd_server() {
     // The directories of Debian 12 and 13.
     for units in ["lib/systemd/system", "usr/lib/systemd/system"] {
         debian.sh(&format!("units={units}{INSTALL_ETCD_SERVER}"));
-        debian.sh("head -c 1000000 /package.deb > /cut.deb; if dpkg --install /cut.deb; then exit 1; fi");
+        debian.sh(
+            "head -c 1000000 /package.deb > /cut.deb; if dpkg --install /cut.deb; then exit 1; fi",
+        );
         let scripts = debian.sh("dpkg-query --control-list etcd-server | grep postrm");
         assert_eq!(scripts, "postrm\n", "after a failed installation");
         debian.sh(INSTALL);

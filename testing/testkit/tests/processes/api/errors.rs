@@ -888,7 +888,7 @@ async fn errors_of_a_ferrite_cluster_match_the_table() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ETCD_ORACLE_DIR"]
+#[ignore = "long run, needs ETCD_ORACLE_DIR"]
 async fn errors_of_an_etcd_cluster_match_the_table() {
     let _turn = beside_others().await;
     several_members(ServerKind::Etcd).await;

@@ -39,7 +39,7 @@ async fn kill_9_at_random_moments_loses_nothing() {
     let member = cluster.member(0);
     let mut history = History::default();
     let (start, mut kills, mut early) = (Instant::now(), 0, 0);
-    while start.elapsed() < soak(30) {
+    while start.elapsed() < soak(0) || kills < 10 {
         let prefix = format!("load{kills}");
         let load = Workload::new().prefix(&prefix).writers(3).start(&cluster);
         load.wait_for(20 + random.below(200)).await;

@@ -105,7 +105,7 @@ async fn two_members_rejoin_beside_etcd_3_6() {
 }
 
 #[tokio::test]
-#[ignore = "needs ETCD_ORACLE_DIR"]
+#[ignore = "long run, needs ETCD_ORACLE_DIR"]
 async fn two_members_rejoin_beside_etcd_3_7() {
     all_agree_on_the_voters_after_two_rejoins(&[Ferrite, Ferrite, Etcd]).await;
 }

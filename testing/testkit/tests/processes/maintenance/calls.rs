@@ -719,7 +719,7 @@ async fn a_snapshot_streams_in_chunks_and_ends_with_its_digest() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ETCD_ORACLE_DIR"]
+#[ignore = "long run, needs ETCD_ORACLE_DIR"]
 async fn etcd_streams_a_snapshot_in_the_same_format() {
     let _turn = beside_others().await;
     snapshot_of(ServerKind::Etcd).await;

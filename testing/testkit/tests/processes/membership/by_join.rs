@@ -527,7 +527,7 @@ async fn a_static_cluster_takes_the_flag_beside_etcd_3_7() {
 }
 
 #[tokio::test]
-#[ignore = "needs ETCD_36_DIR"]
+#[ignore = "long run, needs ETCD_36_DIR"]
 async fn a_static_cluster_takes_the_flag_beside_etcd_3_6() {
     takes_the_flag_beside(Etcd36).await;
 }

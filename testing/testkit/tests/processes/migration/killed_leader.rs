@@ -12,7 +12,7 @@ async fn a_member_that_the_quorum_needs_takes_the_snapshot_of_a_killed_etcd_3_7(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ETCD_36_DIR"]
+#[ignore = "long run, needs ETCD_36_DIR"]
 async fn a_member_that_the_quorum_needs_takes_the_snapshot_of_a_killed_etcd_3_6() {
     takes_the_snapshot(Etcd36, "3.6").await;
 }

@@ -372,7 +372,7 @@ async fn two_members_of_etcd_and_one_of_ferrite_stay_equal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ETCD_35_DIR"]
+#[ignore = "long run, needs ETCD_35_DIR"]
 async fn one_member_of_etcd_and_two_of_ferrite_stay_equal() {
     let _turn = beside_others().await;
     some_seconds(&[Ferrite, Etcd35, Ferrite]).await;

@@ -295,7 +295,7 @@ async fn a_3_5_directory_with_several_log_segments_is_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ETCD_35_DIR, ETCD_34"]
+#[ignore = "long run, needs ETCD_35_DIR, ETCD_34"]
 async fn a_3_4_directory_with_several_log_segments_is_served() {
     let _turn = beside_others().await;
     for hands in ON {

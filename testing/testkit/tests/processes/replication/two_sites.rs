@@ -122,7 +122,7 @@ async fn a_witness_serves_two_members_of_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ETCD_ORACLE_DIR"]
+#[ignore = "long run, needs ETCD_ORACLE_DIR"]
 async fn a_witness_serves_one_member_of_each() {
     writes_survive_the_loss_of_any_machine(Ferrite, Etcd).await;
 }

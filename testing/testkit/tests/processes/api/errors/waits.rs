@@ -157,7 +157,7 @@ async fn a_timeout_error_names_its_cause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ETCD_ORACLE_DIR"]
+#[ignore = "long run, needs ETCD_ORACLE_DIR"]
 async fn a_timeout_error_of_etcd_names_its_cause() {
     let _turn = beside_others().await;
     time_outs(ServerKind::Etcd).await;
