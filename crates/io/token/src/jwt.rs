@@ -1,5 +1,9 @@
 //! Signs and verifies JSON web tokens that contain the user, the auth revision and an expiry time.
 
+use std::collections::HashMap;
+use std::sync::{PoisonError, RwLock};
+
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::alphabet::URL_SAFE;
 use base64::engine::general_purpose::{GeneralPurpose, NO_PAD, URL_SAFE_NO_PAD};
@@ -16,6 +20,29 @@ const LENIENT: GeneralPurpose =
 
 const NANOSECONDS: i128 = 1_000_000_000;
 
+/// Most tokens whose claims are kept. They take about 3 MB. With more, all signatures are verified again.
+const VERIFIED_MAX: usize = 14_000;
+
+/// What a token with a valid signature says.
+struct Claims {
+    username: String,
+    revision: u64,
+    /// The token is valid from this time on, in seconds.
+    from: Option<i128>,
+    /// The token is valid before this time, in seconds.
+    until: Option<i128>,
+}
+
+impl Claims {
+    /// Returns the user and the auth revision if the token is valid at this time.
+    fn at(&self, unix_seconds: u64) -> Option<(String, u64)> {
+        let now = i128::from(unix_seconds);
+        let is_valid =
+            self.from.is_none_or(|from| from <= now) && self.until.is_none_or(|until| now < until);
+        is_valid.then(|| (self.username.clone(), self.revision))
+    }
+}
+
 /// Signs and verifies tokens with one method and one key.
 pub struct Jwt {
     method: Method,
@@ -23,6 +50,8 @@ pub struct Jwt {
     /// Validity of a token, in nanoseconds.
     ttl: i64,
     unknown: Vec<String>,
+    /// The tokens with a valid signature, by their SHA-256. A client sends the same token with each call.
+    verified: RwLock<HashMap<Vec<u8>, Claims>>,
 }
 
 impl std::fmt::Debug for Jwt {
@@ -53,6 +82,7 @@ impl Jwt {
             keys,
             ttl: options.ttl,
             unknown: options.unknown,
+            verified: RwLock::default(),
         })
     }
 
@@ -96,6 +126,27 @@ impl Jwt {
     /// Returns the user and the auth revision if the token is valid now and signed with this method and key.
     #[must_use]
     pub fn verify(&self, token: &str, now_unix_seconds: u64) -> Option<(String, u64)> {
+        let hash = digest(&SHA256, token.as_bytes());
+        let verified = self.verified.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some(claims) = verified.get(hash.as_ref()) {
+            return claims.at(now_unix_seconds);
+        }
+        drop(verified);
+        let claims = self.signed_claims(token)?;
+        let user = claims.at(now_unix_seconds);
+        let mut verified = self
+            .verified
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        if verified.len() >= VERIFIED_MAX {
+            verified.clear();
+        }
+        verified.insert(hash.as_ref().to_vec(), claims);
+        user
+    }
+
+    /// Returns the claims if the token is signed with this method and key.
+    fn signed_claims(&self, token: &str) -> Option<Claims> {
         let (input, signature) = token.rsplit_once('.')?;
         let (header, claims) = input.split_once('.')?;
         if claims.contains('.') {
@@ -114,17 +165,16 @@ impl Jwt {
             return None;
         }
         let claims = object(claims)?;
-        let now = i128::from(now_unix_seconds);
-        if numeric_date(&claims, "exp")?.is_some_and(|until| now >= until)
-            || numeric_date(&claims, "nbf")?.is_some_and(|from| now < from)
-        {
-            return None;
-        }
         let username = claims.get("username")?.as_str()?;
         // The number may be fractional or negative. Convert it like etcd, which truncates it.
         let revision = claims.get("revision")?.as_f64()?;
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-        Some((username.to_owned(), revision as u64))
+        Some(Claims {
+            username: username.to_owned(),
+            revision: revision as u64,
+            from: numeric_date(&claims, "nbf")?,
+            until: numeric_date(&claims, "exp")?,
+        })
     }
 }
 

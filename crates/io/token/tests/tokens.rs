@@ -63,6 +63,18 @@ fn every_method_signs_what_it_and_its_public_key_accept() {
 }
 
 #[test]
+fn a_token_that_was_accepted_still_expires_and_needs_its_signature() {
+    let (jwt, known) = (both("RS256"), Some(("ann".to_owned(), 7)));
+    let token = jwt.sign("ann", 7, NOW).expect("a token");
+    for (seconds, expected) in [(0, &known), (299, &known), (300, &None), (1, &known)] {
+        assert_eq!(&jwt.verify(&token, NOW + seconds), expected, "{seconds}");
+    }
+    let other = jwt.sign("bob", 7, NOW).expect("a token");
+    let [(claims, _), (_, signature)] = [&token, &other].map(|it| it.rsplit_once('.').unwrap());
+    assert_eq!(jwt.verify(&format!("{claims}.{signature}"), NOW), None);
+}
+
+#[test]
 fn a_short_rsa_key_and_one_with_primes_of_different_lengths_work() {
     for name in ["rsa-512", "rsa-unbalanced"] {
         let (private, public) = (key(&format!("{name}.pem")), key(&format!("{name}.pub.pem")));
