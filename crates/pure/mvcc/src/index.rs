@@ -181,6 +181,12 @@ impl Index {
         }
     }
 
+    /// Returns the keys of `span` with their versions, also the deleted ones.
+    pub(crate) fn histories(&self, span: KeyRange<'_>) -> impl Iterator<Item = &KeyHistory> {
+        let all = self.tree.iter_from(self.seek(span, &None));
+        all.take_while(move |history| !span.is_past(&history.key))
+    }
+
     /// Visits the keys of `span` that exist just before revision `end`, until `visit` returns `false` or `max` keys of the
     /// index were checked. Returns where to continue, or `None` at the end.
     pub(crate) fn walk(

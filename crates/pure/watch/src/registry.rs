@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use ferrite_injected_bugs::injected_bug;
 use ferrite_mvcc::{Changes, Event};
 use thiserror::Error;
@@ -154,6 +155,7 @@ pub struct CatchUp {
     from: i64,
     /// The watchers by number.
     readers: BTreeMap<u32, Reader>,
+    ranges: Arc<[(Bytes, Bytes)]>,
     matcher: Matcher,
 }
 
@@ -168,6 +170,11 @@ impl CatchUp {
     /// The first revision to read.
     pub fn from(&self) -> i64 {
         self.from
+    }
+
+    /// The key and the `range_end` of each watcher.
+    pub fn ranges(&self) -> Arc<[(Bytes, Bytes)]> {
+        Arc::clone(&self.ranges)
     }
 
     /// The positions of the events that match each watcher. The cost grows with the events and matches, so this runs
@@ -187,7 +194,7 @@ impl CatchUp {
         indexes
     }
 
-    /// Adds a batch of history: all events from [`CatchUp::from`] up to, but not including, `next`.
+    /// Adds a batch of history: all events of [`CatchUp::ranges`] from [`CatchUp::from`] up to, but not including, `next`.
     pub fn into_page(self, events: Vec<Event>, next: i64) -> HistoryPage {
         let indexes = self.select(&events).into_iter();
         let selections: BTreeMap<_, _> = indexes
@@ -243,7 +250,7 @@ pub struct Stats {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatcherLag {
     /// Its key, or the start of its range.
-    pub key: bytes::Bytes,
+    pub key: Bytes,
     /// Whether it watches a range.
     pub is_range: bool,
     /// Published revisions, from the first one that its stream has not taken for it.
@@ -939,7 +946,7 @@ impl Registry {
         let stream = self.streams.get(id.0)?;
         let mut readers = BTreeMap::new();
         let mut matcher = Matcher::default();
-        let mut from = None;
+        let (mut from, mut ranges) = (None, Vec::new());
         for (next, number) in stream.behind.range((revision, 0)..) {
             let Some(watcher) = self.watchers.get(*number) else {
                 continue;
@@ -949,6 +956,8 @@ impl Registry {
             }
             from.get_or_insert(*next);
             matcher.insert(&watcher.key_range, *number);
+            let range = &watcher.key_range;
+            ranges.push((range.start().clone(), Bytes::copy_from_slice(range.end())));
             readers.insert(
                 *number,
                 Reader {
@@ -965,6 +974,7 @@ impl Registry {
             stream: id,
             from: from?,
             readers,
+            ranges: ranges.into(),
             matcher,
         })
     }

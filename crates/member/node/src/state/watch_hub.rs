@@ -415,7 +415,8 @@ impl WatchStream {
         bytes: usize,
     ) -> impl Fn() -> Result<History, StoreError> + use<> {
         let (store, from) = (Arc::clone(&self.hub.0.store), plan.from());
-        move || store.history(from, SLICE_EVENTS_MAX, bytes)
+        let ranges = plan.ranges();
+        move || store.history_of(&ranges, from, SLICE_EVENTS_MAX, bytes)
     }
 
     fn catch_up(

@@ -398,6 +398,35 @@ fn an_abandoned_transaction_is_never_committed() {
 
 /// History is returned in batches that never split a revision.
 #[test]
+fn the_history_of_a_quiet_key_has_one_part_and_no_other_keys() {
+    let mut m = Member::new();
+    let keys = (0..5_000).map(|n| format!("other/{n}"));
+    for key in ["quiet".to_owned()].into_iter().chain(keys) {
+        let mut txn = m.store.write();
+        txn.put(key.as_bytes(), b"v", 0, &mut m.leases);
+        txn.end();
+    }
+    m.commit_all();
+    m.delete("quiet");
+    let read = |key: &'static str, end: &'static str| {
+        let ranges = [(key.into(), end.into())];
+        let part = m.store.history_of(&ranges, 2, 10, usize::MAX).unwrap();
+        let revisions = part.events.iter().map(|event| event.kv.mod_revision);
+        (revisions.collect::<Vec<_>>(), part.next)
+    };
+    assert_eq!(read("quiet", ""), (vec![2, 5_003], 5_004));
+    // A part reads at most 128 distant records.
+    let distant = (0..200).map(|n| (format!("other/{}", n * 20).into(), "".into()));
+    let part = m
+        .store
+        .history_of(&Vec::from_iter(distant), 2, 1_000, usize::MAX)
+        .unwrap();
+    assert_eq!((part.events.len(), part.next), (128, 3 + 128 * 20));
+    // This range has too many keys for a search of the index.
+    assert_eq!(read("other/", "other0"), ((2..12).collect(), 12));
+}
+
+#[test]
 fn history_batches_end_between_revisions() {
     let mut m = Member::new();
     for i in 0..5 {

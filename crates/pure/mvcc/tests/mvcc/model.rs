@@ -678,6 +678,7 @@ fn run(seed: u64, steps: u32) {
                         Ok(history) => {
                             let got: Vec<_> = history.events.into_iter().map(|e| e.kv).collect();
                             assert_eq!(got, expected, "{context}: history from {from}");
+                            check_history_of_ranges(m, rng, from, &expected);
                         }
                     }
                 }
@@ -731,6 +732,31 @@ fn run(seed: u64, steps: u32) {
             "seed {seed}: {stored} stored, {kept} expected"
         );
     }
+}
+
+/// Reads the history of random ranges in small parts. It must have the events of these ranges among `all`.
+fn check_history_of_ranges(member: &Member, rng: &mut Rng, mut from: i64, all: &[KeyValue]) {
+    let ranges: Vec<_> = (0..=rng.below(3)).map(|_| (key(rng), end(rng))).collect();
+    let is_wanted = |kv: &KeyValue| {
+        ranges.iter().any(|(key, end)| match &end[..] {
+            [] => kv.key == key,
+            [0] => kv.key >= key,
+            _ => kv.key >= key && kv.key < end,
+        })
+    };
+    let (mut got, max_events) = (Vec::new(), rng.below(4) as usize);
+    while from <= member.store.current_revision() {
+        let part = member
+            .store
+            .history_of(&ranges, from, max_events, usize::MAX);
+        let part = part.expect("a history");
+        assert!(part.next > from);
+        got.extend(part.events.into_iter().map(|event| event.kv));
+        from = part.next;
+    }
+    got.retain(is_wanted);
+    let expected: Vec<_> = all.iter().filter(|kv| is_wanted(kv)).cloned().collect();
+    assert_eq!(got, expected, "{ranges:?}");
 }
 
 fn range_op(rng: &mut Rng, model: &Model) -> RequestOp {

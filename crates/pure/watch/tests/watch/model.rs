@@ -159,21 +159,26 @@ impl World {
         let deliveries = match self.registry.take(self.streams[at].0, Allowance::default()) {
             Work::Idle | Work::TooLarge => return false,
             Work::Deliver(deliveries) => deliveries,
-            Work::CatchUp(plan) => match self.store.history(plan.from(), 5, usize::MAX) {
-                Ok(history) => {
-                    self.catch_ups += 1;
-                    let slice = plan.into_page(history.events, history.next);
-                    if split {
-                        self.slices.insert(at, slice);
-                        return true;
+            Work::CatchUp(plan) => {
+                match self
+                    .store
+                    .history_of(&plan.ranges(), plan.from(), 5, usize::MAX)
+                {
+                    Ok(history) => {
+                        self.catch_ups += 1;
+                        let slice = plan.into_page(history.events, history.next);
+                        if split {
+                            self.slices.insert(at, slice);
+                            return true;
+                        }
+                        self.registry.deliver_history(slice)
                     }
-                    self.registry.deliver_history(slice)
+                    Err(Error::Compacted) => {
+                        self.registry.compacted(plan, self.store.compact_revision())
+                    }
+                    Err(error) => panic!("{error}"),
                 }
-                Err(Error::Compacted) => {
-                    self.registry.compacted(plan, self.store.compact_revision())
-                }
-                Err(error) => panic!("{error}"),
-            },
+            }
         };
         self.deliver(at, deliveries);
         true
