@@ -14,6 +14,7 @@ mod package;
 mod page_sizes;
 mod previous_version;
 mod scale;
+mod system_calls;
 
 use std::path::PathBuf;
 
