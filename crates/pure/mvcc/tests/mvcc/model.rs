@@ -663,12 +663,8 @@ fn run(seed: u64, steps: u32) {
             }
             18 => {
                 let from = revision(rng, &model).max(0);
-                let expected: Vec<_> = model
-                    .log
-                    .iter()
-                    .filter(|kv| kv.mod_revision >= from)
-                    .cloned()
-                    .collect();
+                let mut expected = model.log.clone();
+                expected.retain(|kv| kv.mod_revision >= from);
                 for m in &members {
                     match m.store.history(from, 1_000_000, usize::MAX) {
                         Err(e) => {
