@@ -1,12 +1,13 @@
 //! All measurements of `BENCHMARKS.md`, in one run.
 
+use std::path::Path;
 use std::process::Command;
 
 use crate::architecture::Architecture;
 use crate::error::Result;
 use crate::package::build::{self, Profile};
 use crate::run::{cargo, run_visible};
-use crate::{oracle, root, target_dir};
+use crate::{oracle, root, setup, target_dir};
 
 /// The commands of `ferrite-bench`, in their order. The options after `|` shorten a command. `ETCD` stands for etcd's programs,
 /// and `PACKAGED` for those of the packages. A command that does not name the document prints its figures.
@@ -37,6 +38,31 @@ proxies --oracle ETCD --write BENCHMARKS.md | --quick
 large --pods=180000 --events=900000 --updates=500000
 large --pods=1800000 --events=9000000 --updates=5000000";
 
+/// Measures only the wide table. With a `row`, prints the rows whose name has this text, and leaves the document unchanged.
+///
+/// # Errors
+/// A program cannot be built, or a row fails.
+pub fn wide(row: Option<&str>) -> Result<()> {
+    let etcd = oracle::current()?;
+    run_visible(cargo().args(["build", "--release", "--locked", "--bins"]))?;
+    wide_table(&etcd, &target_dir().join("release"), row)
+}
+
+fn wide_table(etcd: &Path, ferrite: &Path, row: Option<&str>) -> Result<()> {
+    let mut command = setup::go_command(&setup::go()?, "run");
+    command.current_dir(root().join("testing/testkit/foreign/go"));
+    command
+        .args(["./wide", "-oracle"])
+        .arg(etcd)
+        .arg("-ferrite")
+        .arg(ferrite);
+    match row {
+        Some(row) => command.args(["-only", row]),
+        None => command.arg("-write").arg(root().join("BENCHMARKS.md")),
+    };
+    run_visible(&mut command)
+}
+
 /// Builds Ferrite for release, gets etcd, and measures both. With `quick`, the longest measurements are shorter.
 ///
 /// # Errors
@@ -48,12 +74,17 @@ pub fn run(quick: bool) -> Result<()> {
     run_visible(
         cargo()
             .args(["build", "--release", "--locked"])
-            .args(["--bin=etcd", "--bin=etcdutl", "--bin=ferrite-bench"])
+            .args([
+                "--bin=etcd",
+                "--bin=etcdctl",
+                "--bin=etcdutl",
+                "--bin=ferrite-bench",
+            ])
             .args(packages),
     )?;
     let programs = target_dir().join("release");
     let packaged = build::programs(Architecture::default(), false, &Profile::Measured)?;
-    let mut result = Ok(());
+    let mut result = wide_table(&etcd, &programs, None);
     for line in COMMANDS.lines() {
         // The system would write earlier files to the disk during the measurement.
         run_visible(&mut Command::new("sync"))?;

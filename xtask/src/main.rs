@@ -71,6 +71,9 @@ enum What {
         /// Shorter measurements: half an hour instead of an hour
         #[arg(long)]
         quick: bool,
+        /// Measure only the table of all features, or only its rows whose name has this text
+        #[arg(long, value_name = "ROW", conflicts_with = "quick")]
+        wide: Option<Option<String>>,
     },
     /// Make packages of the programs
     Package {
@@ -199,7 +202,10 @@ fn main() -> ExitCode {
             };
             package::make(kind.kinds(), &options).map(drop)
         }
-        What::Bench { quick } => bench::run(quick),
+        What::Bench { quick, wide: None } => bench::run(quick),
+        What::Bench {
+            wide: Some(row), ..
+        } => bench::wide(row.as_deref()),
         What::Oracle => oracles(),
         What::Screenshots => screenshots(),
     };

@@ -1,0 +1,82 @@
+package main
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+const (
+	databaseKeys = 100_000
+	valueBytes   = 1_000
+)
+
+// prints runs a command several times. Its output must have a text this often.
+func prints(times int, line, text string, occurrences int) func(*run) {
+	return func(r *run) {
+		for range times {
+			equal(bytes.Count(r.tool(line), []byte(text)), occurrences)
+		}
+	}
+}
+
+func database(r *run) {
+	r.fill(databaseKeys, valueBytes)
+}
+
+func overwritten(r *run) {
+	database(r)
+	database(r)
+}
+
+func compact(r *run) {
+	revision := must(r.client.Get(r.ctx, key(0))).Header.Revision
+	must(r.client.Compact(r.ctx, revision, clientv3.WithCompactPhysical()))
+	// The client of etcd would log the error.
+	_, err := pb.NewKVClient(r.client.ActiveConnection()).Range(r.ctx, &pb.RangeRequest{Key: []byte(prefix), Revision: revision - 1})
+	equal[error](rpctypes.Error(err), rpctypes.ErrCompacted)
+}
+
+// saved leaves a snapshot in `saved.db`, and stops the member.
+func saved(r *run) {
+	database(r)
+	r.tool("etcdctl snapshot save saved.db")
+	succeed(r.client.Close())
+	succeed(r.member.Process.Signal(syscall.SIGTERM))
+	// A member ends by the signal.
+	_ = r.meter.wait(r.member)
+}
+
+func toolRows() []row {
+	return []row{
+		{name: "compaction of 100,000 versions", prepare: overwritten, work: compact},
+		{name: "defragmentation, 100 MB", prepare: func(r *run) { overwritten(r); compact(r) }, work: func(r *run) {
+			must(r.client.Defragment(r.ctx, r.endpoint()))
+			equal(r.count(), databaseKeys)
+		}},
+		{name: "hash, 100 MB", prepare: database, work: func(r *run) {
+			each(10, 1, func(int) { equal(must(r.client.HashKV(r.ctx, r.endpoint(), 0)).Hash != 0, true) })
+		}},
+		{name: "start, 100 MB", prepare: saved, work: func(r *run) {
+			r.serve(r.endpoint(), r.flags...)
+			equal(r.count(), databaseKeys)
+		}},
+		{name: "`etcdctl put`", work: prints(50, "etcdctl put k v", "OK", 1)},
+		{name: "`etcdctl endpoint status`", work: prints(50, "etcdctl endpoint status -w json", "raftTerm", 1)},
+		{name: "`etcdctl get --prefix`, 100 MB", prepare: database, work: prints(3, "etcdctl get --prefix "+prefix, prefix, databaseKeys)},
+		{name: "`etcdctl get --prefix -w json`, 100 MB", prepare: database, work: prints(2, "etcdctl get -w json --prefix "+prefix, `"key"`, databaseKeys)},
+		{name: "`etcdctl snapshot save`, 100 MB", prepare: database, work: prints(3, "etcdctl snapshot save saved.db", "Snapshot saved", 1)},
+		{name: "`etcdutl snapshot status`, 100 MB", prepare: saved, work: prints(5, "etcdutl snapshot status saved.db -w json", `"revision":1001,`, 1)},
+		{name: "`etcdutl snapshot restore`, 100 MB", prepare: saved, work: func(r *run) {
+			r.tool("etcdutl snapshot restore saved.db --data-dir restored")
+			equal(must(os.Stat(filepath.Join(r.dir, "restored/member/snap/db"))).Size() > databaseKeys*valueBytes, true)
+		}},
+		{name: "`etcdutl hashkv`, 100 MB", prepare: saved, work: prints(3, "etcdutl hashkv data/member/snap/db -w json", `"hashRevision":1001`, 1)},
+		{name: "`etcdutl defrag`, 100 MB", prepare: saved, work: func(r *run) { r.tool("etcdutl defrag --data-dir data") }},
+	}
+}
