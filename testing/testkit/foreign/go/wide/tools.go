@@ -6,8 +6,6 @@ import (
 	"path/filepath"
 	"syscall"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -37,9 +35,7 @@ func overwritten(r *run) {
 func compact(r *run) {
 	revision := must(r.client.Get(r.ctx, key(0))).Header.Revision
 	must(r.client.Compact(r.ctx, revision, clientv3.WithCompactPhysical()))
-	// The client of etcd would log the error.
-	_, err := pb.NewKVClient(r.client.ActiveConnection()).Range(r.ctx, &pb.RangeRequest{Key: []byte(prefix), Revision: revision - 1})
-	equal[error](rpctypes.Error(err), rpctypes.ErrCompacted)
+	equal((<-r.client.Watch(r.ctx, key(0), clientv3.WithRev(1))).CompactRevision, revision)
 }
 
 // saved leaves a snapshot in `saved.db`, and stops the member.
