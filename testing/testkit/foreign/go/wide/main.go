@@ -58,17 +58,17 @@ func compare(rows []row, oracle, ferrite, document string) error {
 	add(header)
 	failed := 0
 	for _, it := range rows {
-		theirs, err := measure(it, oracle)
-		var ours cost
+		etcdCost, err := measure(it, oracle)
+		var ferriteCost cost
 		if err == nil {
-			ours, err = measure(it, ferrite)
+			ferriteCost, err = measure(it, ferrite)
 		}
 		if err != nil {
 			fmt.Fprintf(os.Stderr, "%s: %v\n", it.name, err)
 			failed++
 			continue
 		}
-		add(line(it.name, theirs, ours))
+		add(line(it.name, etcdCost, ferriteCost))
 	}
 	if failed > 0 {
 		return fmt.Errorf("%d rows have failed", failed)
@@ -79,17 +79,17 @@ func compare(rows []row, oracle, ferrite, document string) error {
 	return replaceTable(document, table.String())
 }
 
-func line(name string, theirs, ours cost) string {
+func line(name string, etcdCost, ferriteCost cost) string {
 	ratio := func(a, b, limit float64) string {
 		if a/b > limit {
 			return fmt.Sprintf("**%.2f**", a/b)
 		}
 		return fmt.Sprintf("%.2f", a/b)
 	}
-	return fmt.Sprintf("| %s | %d ms | %s | %s | %s |\n", name, theirs.cpu/time.Millisecond,
-		ratio(ours.cpu.Seconds(), theirs.cpu.Seconds(), goal),
-		ratio(ours.time.Seconds(), theirs.time.Seconds(), 1),
-		ratio(float64(ours.memory), float64(theirs.memory), 1))
+	return fmt.Sprintf("| %s | %d ms | %s | %s | %s |\n", name, etcdCost.cpu/time.Millisecond,
+		ratio(ferriteCost.cpu.Seconds(), etcdCost.cpu.Seconds(), goal),
+		ratio(ferriteCost.time.Seconds(), etcdCost.time.Seconds(), 1),
+		ratio(float64(ferriteCost.memory), float64(etcdCost.memory), 1))
 }
 
 func replaceTable(document, table string) error {
