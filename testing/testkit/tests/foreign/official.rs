@@ -23,7 +23,7 @@ enum Transport {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long run, needs ETCD_ORACLE_DIR, FERRITE_CLIENTS_DIR/go-client"]
+#[ignore = "needs ETCD_ORACLE_DIR, FERRITE_CLIENTS_DIR/go-client"]
 async fn the_go_client_works_in_plain_text() {
     passes("go-client", Transport::Plain, false).await;
 }
@@ -53,7 +53,7 @@ async fn jetcd_works_over_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long run, needs FERRITE_CLIENTS_DIR/go-client"]
+#[ignore = "needs FERRITE_CLIENTS_DIR/go-client"]
 async fn a_rolling_restart_fails_no_call_of_the_go_client() {
     restart_beside_calls(Transport::Plain, Duration::ZERO).await;
 }

@@ -129,7 +129,7 @@ async fn a_member_behind_the_log_catches_up_by_snapshot_even_when_killed_during_
     let mut history = bulk.stop().await;
     let leader = cluster.leader().await;
     let victim = cluster.member((leader + 1) % 3);
-    let rounds = 2;
+    let rounds = 4;
     let mut installs = 0;
     for round in 0..rounds {
         victim.kill9();

@@ -106,7 +106,7 @@ async fn etcd_3_6_installs_a_snapshot_from_ferrite_and_is_taken_over() {
 
 /// Moves leadership from member to member across kinds, and kills two members at a time under load.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long run, needs ETCD_ORACLE_DIR"]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_mixed_cluster_of_five_replicates_under_kills() {
     let _turn = beside_others().await;
     let kinds = [Etcd, Ferrite, Etcd, Ferrite, Ferrite];
