@@ -134,7 +134,7 @@ async fn poll<T, Fut: Future<Output = Option<T>>>(
         if found.is_some() || start.elapsed() >= within {
             return found;
         }
-        // Most probes are calls. In a long wait they would take more processor time than the rest of the test.
+        // Most probes are calls or processes, so a long wait probes less often.
         let pause = (start.elapsed() / 16).clamp(POLL_MIN, POLL_MAX);
         tokio::time::sleep(pause).await;
     }

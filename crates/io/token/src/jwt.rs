@@ -20,7 +20,7 @@ const LENIENT: GeneralPurpose =
 
 const NANOSECONDS: i128 = 1_000_000_000;
 
-/// Most tokens whose claims are kept. They take about 3 MB. With more, all signatures are verified again.
+/// Most tokens whose claims are kept. This limits their memory to a few megabytes. A full cache is emptied.
 const VERIFIED_MAX: usize = 14_000;
 
 /// What a token with a valid signature says.

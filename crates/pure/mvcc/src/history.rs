@@ -25,10 +25,10 @@ pub struct History {
     pub next: i64,
 }
 
-/// Most keys and versions that one search of the index visits, under its lock. With more, reading all records is as fast.
+/// Most keys and versions that one search of the index visits. The search holds the lock of the index, so the writer waits for it.
 const VISITS_MAX: usize = 4 * SLICE_KEYS;
 
-/// Most places of the file that one part reads. On a rotating disk they take about a second, and a watch stream waits for five.
+/// Most places of the file that one part of the history reads. Each may need the disk, and a watch stream limits the time for a whole part.
 const PLACES_MAX: usize = 128;
 /// Records whose revisions differ by at most this count as one place.
 const PLACE_REVISIONS: i64 = 16;
@@ -100,6 +100,7 @@ fn find_records(
     records.sort_unstable();
     // Ranges may overlap.
     records.dedup();
+    // The part ends before the first place that exceeds the limit.
     let mains = records
         .array_windows()
         .map(|[a, b]| (a.revision.main, b.revision.main));
