@@ -493,6 +493,13 @@ impl History {
         (acknowledged, all - acknowledged)
     }
 
+    /// The revision of the newest acknowledged write; 0 if there is none.
+    #[must_use]
+    pub fn newest_revision(&self) -> i64 {
+        let revisions = self.acknowledged().map(|(_, revision)| revision);
+        revisions.max().unwrap_or(0)
+    }
+
     fn acknowledged(&self) -> impl Iterator<Item = (&Write, i64)> {
         self.clients
             .iter()

@@ -185,7 +185,8 @@ async fn ferrite_serves_a_data_directory_of_etcd_with_snapshots() {
 
 /// On the data directory of a killed etcd 3.5.1, Ferrite must serve the same data as etcd 3.5.1 itself. The load is
 /// the one that most often triggers etcd's own bug (etcd issue 13766), which leaves a database that counts an entry
-/// as applied without having its data. Then both have lost that write, and only then.
+/// as applied without having its data. A single voter of that release also answers before its log has the entry
+/// (known bug KB-02). Both programs lack a write in these two cases, and in no other.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ETCD_35_DIR"]
 async fn ferrite_serves_the_data_directory_of_a_killed_etcd() {
@@ -216,7 +217,8 @@ async fn ferrite_serves_the_data_directory_of_a_killed_etcd() {
         assert_eq!(second.hash_kv_all(0).await, cluster.hash_kv_all(0).await);
         let missing = left.missing();
         assert!((0..=1).contains(&missing), "{missing}");
-        if missing == 0 {
+        assert_eq!(ferrite.revision, left.last_revision() - missing);
+        if missing == 0 && history.newest_revision() <= left.last_revision() {
             history.check(&cluster).await;
         }
         eprintln!(

@@ -59,6 +59,12 @@ impl Left {
         self.logged - self.revision
     }
 
+    /// The revision that the whole log reaches.
+    pub fn last_revision(&self) -> i64 {
+        let writes = self.entries.iter().filter(|entry| is_write(entry));
+        1 + i64::try_from(writes.count()).unwrap()
+    }
+
     /// Asserts that the other member's log has every applied entry, unchanged. The other member may be running.
     pub fn agrees_with_log_of(&self, other: &Member) {
         let other_log = log_of(other.data_dir());
