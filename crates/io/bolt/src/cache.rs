@@ -12,8 +12,23 @@ use std::sync::Arc;
 
 const SHARDS: usize = 16;
 
+/// What the cache has of a page.
+#[derive(Clone)]
+pub(crate) enum Cached {
+    Whole(Arc<Page>),
+    /// A leaf without its values; see [`crate::values`].
+    Outline(Arc<Page>),
+}
+
+impl Cached {
+    pub fn page(&self) -> &Page {
+        let (Cached::Whole(page) | Cached::Outline(page)) = self;
+        page
+    }
+}
+
 struct Entry {
-    page: Arc<Page>,
+    page: Cached,
     /// Distinguishes this entry's queue slot from that of an earlier page with the same number.
     ticket: u64,
     used: bool,
@@ -70,19 +85,39 @@ impl PageCache {
     }
 
     pub fn get(&self, id: u64) -> Option<Arc<Page>> {
+        match self.get_any(id)? {
+            Cached::Whole(page) => Some(page),
+            Cached::Outline(_) => None,
+        }
+    }
+
+    pub fn get_any(&self, id: u64) -> Option<Cached> {
         let mut shard = self.shard(id).lock();
         let entry = shard.pages.get_mut(&id)?;
         entry.used = true;
         Some(entry.page.clone())
     }
 
-    pub fn insert(&self, id: u64, page: Arc<Page>) {
+    /// Whether a page can enter the cache without evicting another one.
+    pub fn has_room(&self, id: u64, page: &Page) -> bool {
         let cost = page.memory() + OVERHEAD;
+        self.accepts(cost) && self.shard(id).lock().bytes + cost <= self.budget_per_shard
+    }
+
+    /// A page with so many overflow pages that it would evict a quarter of its shard is not cached. Reading it again is cheaper.
+    fn accepts(&self, cost: usize) -> bool {
+        cost <= self.budget_per_shard / 4
+    }
+
+    pub fn insert(&self, id: u64, page: Arc<Page>) {
+        self.insert_any(id, Cached::Whole(page));
+    }
+
+    pub fn insert_any(&self, id: u64, page: Cached) {
+        let cost = page.page().memory() + OVERHEAD;
         let mut shard = self.shard(id).lock();
         shard.forget(id);
-        // Do not cache a page with so many overflow pages that it would evict a quarter of its shard. Reading it
-        // again is cheaper.
-        if cost > self.budget_per_shard / 4 {
+        if !self.accepts(cost) {
             return;
         }
         let ticket = shard.next_ticket;
@@ -113,7 +148,7 @@ impl PageCache {
 impl Shard {
     fn forget(&mut self, id: u64) {
         if let Some(old) = self.pages.remove(&id) {
-            self.bytes -= old.page.memory() + OVERHEAD;
+            self.bytes -= old.page.page().memory() + OVERHEAD;
         }
     }
 

@@ -8,7 +8,7 @@ use crate::format::DEPTH_MAX;
 use crate::leaf_run::LeafRun;
 use crate::page::{Kind, Page};
 use crate::shared::Pin;
-use crate::tree::Root;
+use crate::tree::{Root, too_deep};
 use std::sync::Arc;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,10 +91,7 @@ impl<'a> Cursor<'a> {
     fn descend(&mut self, mut id: u64, way: &SeekTarget<'_>) -> Result<(), Error> {
         loop {
             if self.stack.len() >= DEPTH_MAX {
-                return Err(Error::damage(
-                    id,
-                    format!("the tree is deeper than {DEPTH_MAX} levels: a loop of pages"),
-                ));
+                return Err(too_deep(id));
             }
             let page = match way {
                 SeekTarget::To(_) => self.pin.page(id)?,

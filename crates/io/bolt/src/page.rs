@@ -7,6 +7,7 @@ use crate::format::{
     ELEMENT, ELEMENT_BUCKET, FLAG_BRANCH, FLAG_LEAF, PAGE_HEADER, PageHeader, u32_at, u64_at,
 };
 use bytes::Bytes;
+use std::cmp::Ordering;
 
 /// The reason in the errors of a leaf with a value that is not sound.
 pub(crate) const LOST_VALUE: &str = "a value of this leaf is lost";
@@ -41,6 +42,7 @@ pub(crate) struct Page {
 }
 
 /// Returns start and end of an element's data, relative to the start of the page.
+#[inline]
 fn span(buf: &[u8], kind: Kind, index: usize) -> (u64, u64, u64) {
     let at = PAGE_HEADER + ELEMENT * index;
     let (pos, ksize, vsize) = match kind {
@@ -54,6 +56,17 @@ fn span(buf: &[u8], kind: Kind, index: usize) -> (u64, u64, u64) {
     let start = at as u64 + u64::from(pos);
     let mid = start + u64::from(ksize);
     (start, mid, mid + u64::from(vsize))
+}
+
+/// Compares two keys. Nearly all have 17 or 18 bytes, for which a call of `memcmp` takes longer than the comparison.
+#[inline]
+pub(crate) fn compare_keys(a: &[u8], b: &[u8]) -> Ordering {
+    match (a.split_first_chunk(), b.split_first_chunk()) {
+        (Some((a, a_rest)), Some((b, b_rest))) => (u128::from_be_bytes(*a))
+            .cmp(&u128::from_be_bytes(*b))
+            .then_with(|| a_rest.iter().cmp(b_rest)),
+        _ => a.cmp(b),
+    }
 }
 
 /// Returns the type of a tree page from its header.
@@ -113,7 +126,7 @@ impl Page {
             if kind == Kind::Leaf && key.is_empty() {
                 return Err(Error::damage(id, format!("element {i} has an empty key")));
             }
-            if previous.is_some_and(|p| p >= key) {
+            if previous.is_some_and(|p| compare_keys(p, key).is_ge()) {
                 return Err(Error::damage(
                     id,
                     format!("key of element {i} is not above the one before it"),
@@ -221,6 +234,7 @@ impl Page {
         u32_at(&self.buf, PAGE_HEADER + ELEMENT * i)
     }
 
+    #[inline]
     pub fn key(&self, i: usize) -> &[u8] {
         let (start, mid, _) = span(&self.buf, self.kind, i);
         &self.buf[start as usize..mid as usize]
@@ -229,6 +243,11 @@ impl Page {
     pub fn value(&self, i: usize) -> &[u8] {
         let (_, mid, end) = span(&self.buf, self.kind, i);
         &self.buf[mid as usize..end as usize]
+    }
+
+    /// Where the value of leaf element `i` begins in the page.
+    pub fn value_offset(&self, i: usize) -> u64 {
+        span(&self.buf, self.kind, i).1
     }
 
     /// Returns the key as a slice that keeps the whole page in memory. Use it only within a transaction.
@@ -254,10 +273,10 @@ impl Page {
         let (mut low, mut high) = (0, self.count);
         while low < high {
             let mid = low + (high - low) / 2;
-            match self.key(mid).cmp(key) {
-                std::cmp::Ordering::Less => low = mid + 1,
-                std::cmp::Ordering::Greater => high = mid,
-                std::cmp::Ordering::Equal => return Ok(mid),
+            match compare_keys(self.key(mid), key) {
+                Ordering::Less => low = mid + 1,
+                Ordering::Greater => high = mid,
+                Ordering::Equal => return Ok(mid),
             }
         }
         Err(low)

@@ -10,9 +10,10 @@ use crate::locate::{PageKeys, locate};
 use crate::page::Kind;
 use crate::shared::{Inner, Pin};
 use crate::tree::{Found, Root, find};
+use crate::values::{Wanted, read_values};
 use bytes::Bytes;
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Deref};
 use std::sync::Arc;
 
 /// Callback of a scan for each key and value. [`ControlFlow::Break`] ends the scan.
@@ -158,6 +159,19 @@ impl Bucket {
             Found::Value(page, i) => Some(Bytes::copy_from_slice(page.sound_value(i)?)),
             _ => None,
         })
+    }
+
+    /// Copies values to their places in `out`. Their keys must be in ascending order. Returns the position of the first key that has no
+    /// value of the expected length, if there is one.
+    ///
+    /// # Errors
+    /// An I/O error or damage.
+    pub fn read_values<K: Deref<Target = [u8]>>(
+        &self,
+        wanted: &[Wanted<K>],
+        out: &mut [u8],
+    ) -> Result<Option<usize>, Error> {
+        read_values(&self.pin, &self.root, wanted, out)
     }
 
     /// Visits the keys from `from` (inclusive) to `to` (exclusive) in ascending order until `visit` breaks. Nested

@@ -10,7 +10,7 @@ use crate::freelist::Run;
 use crate::page::{Condition, Item, Kind, LOST_VALUE, Page, encode_branch, encode_leaf};
 use crate::shared::{Inner, Pin};
 use crate::split::{pack, split};
-use crate::tree::Root;
+use crate::tree::{Root, too_deep};
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -218,10 +218,7 @@ impl<'a> Rebuild<'a> {
             return Ok(None);
         }
         if depth > DEPTH_MAX {
-            return Err(Error::damage(
-                id,
-                format!("the tree is deeper than {DEPTH_MAX} levels: a loop of pages"),
-            ));
+            return Err(too_deep(id));
         }
         // The commit replaces the page, so a leaf would be of no use in the cache.
         let page = self.pin.page_for_scan(id)?;

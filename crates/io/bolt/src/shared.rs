@@ -154,7 +154,8 @@ impl Pin {
         Ok(page)
     }
 
-    fn substitute(&self, id: u64) -> Option<Arc<Page>> {
+    /// Returns the page that stands for a damaged leaf, if there is one.
+    pub fn substitute(&self, id: u64) -> Option<Arc<Page>> {
         let damage = self.inner.damage.lock();
         let substitute = damage.substitutes.get(&id)?;
         (substitute.checksum == self.checksums.as_ref()?.get(id))

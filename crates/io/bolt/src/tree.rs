@@ -56,10 +56,7 @@ pub(crate) fn find(pin: &Pin, root: &Root, key: &[u8]) -> Result<Found, Error> {
             while page.kind() == Kind::Branch {
                 depth += 1;
                 if depth > DEPTH_MAX {
-                    return Err(Error::damage(
-                        id,
-                        format!("the tree is deeper than {DEPTH_MAX} levels: a loop of pages"),
-                    ));
+                    return Err(too_deep(id));
                 }
                 id = page.child(page.child_index(key));
                 page = pin.page(id)?;
@@ -75,4 +72,10 @@ pub(crate) fn find(pin: &Pin, root: &Root, key: &[u8]) -> Result<Found, Error> {
         }
         Ok(i) => Ok(Found::Value(page, i)),
     }
+}
+
+/// The error for a page below the deepest possible level.
+pub(crate) fn too_deep(id: u64) -> Error {
+    let reason = format!("the tree is deeper than {DEPTH_MAX} levels: a loop of pages");
+    Error::damage(id, reason)
 }

@@ -42,28 +42,29 @@ pub(crate) fn write_out(
     slot: u64,
     stats: &mut CommitStats,
 ) -> Result<(), Error> {
+    write_tree_pages(inner, pages, stats)?;
     let page_size = inner.page_size as u64;
     let mut out = CommitWriter { inner, stats };
-    let mut run: Vec<&[u8]> = Vec::new();
-    let mut run_at = 0;
-    let mut run_end = 0;
-    for (id, page) in pages {
-        let at = id * page_size;
-        if run_end != at {
-            out.write(run_at, &run)?;
-            run.clear();
-            run_at = at;
-        }
-        run.push(page.raw());
-        run_end = at + page.raw().len() as u64;
-    }
-    out.write(run_at, &run)?;
     if let Some((id, bytes)) = freelist {
         out.write(id * page_size, &[bytes])?;
     }
     out.sync()?;
     out.write(slot * page_size, &[&meta.page(slot)])?;
     out.sync()
+}
+
+/// Writes pages, which are sorted by their numbers, without a sync.
+pub(crate) fn write_tree_pages(
+    inner: &Inner,
+    pages: &[(u64, Arc<Page>)],
+    stats: &mut CommitStats,
+) -> Result<(), Error> {
+    let mut out = CommitWriter { inner, stats };
+    for run in pages.chunk_by(|(id, page), (next, _)| id + page.span() == *next) {
+        let parts: Vec<&[u8]> = run.iter().map(|(_, page)| &page.raw()[..]).collect();
+        out.write(run[0].0 * inner.page_size as u64, &parts)?;
+    }
+    Ok(())
 }
 
 /// Writes to the file, syncs it, and counts both.
@@ -75,9 +76,6 @@ struct CommitWriter<'a> {
 impl CommitWriter<'_> {
     /// Writes adjacent pages with one call.
     fn write(&mut self, offset: u64, pages: &[&[u8]]) -> Result<(), Error> {
-        if pages.is_empty() {
-            return Ok(());
-        }
         let started = Instant::now();
         let len: u64 = pages.iter().map(|page| page.len() as u64).sum();
         self.inner

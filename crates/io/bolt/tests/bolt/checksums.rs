@@ -26,11 +26,14 @@ fn database() -> (Vec<u8>, Checksums) {
         .clone();
     for round in 0..3 {
         let mut tx = db.begin_write().expect("a transaction");
-        let mut bucket = tx.create_bucket_if_missing(b"bucket").expect("a bucket");
         for n in (0..40_u8).step_by(round + 1) {
+            let mut bucket = tx.create_bucket_if_missing(b"bucket").expect("a bucket");
             bucket
                 .put(&[n], &vec![n; usize::from(n) * 300])
                 .expect("a put");
+            if n % 16 == 6 {
+                tx.write_pages().expect("a write");
+            }
         }
         let record = |changes: &[(u64, u32)]| {
             changes

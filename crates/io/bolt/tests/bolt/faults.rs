@@ -15,8 +15,11 @@ fn workload(db: &Db, states: &mut Vec<Model>) -> Result<(), Error> {
     for round in 0..14u64 {
         let mut tx = db.begin_write()?;
         let nested = model.buckets.entry(b"key".to_vec()).or_default();
-        let mut bucket = tx.create_bucket_if_missing(b"key")?;
-        for _ in 0..40 {
+        for change in 0..40 {
+            if change == 20 && round % 3 == 0 {
+                tx.write_pages()?;
+            }
+            let mut bucket = tx.create_bucket_if_missing(b"key")?;
             let k = rng.below(200).to_be_bytes().to_vec();
             if rng.below(3) == 0 || round > 9 {
                 bucket.delete(&k)?;

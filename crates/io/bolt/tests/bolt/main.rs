@@ -9,3 +9,4 @@ mod format;
 mod model;
 mod oracle;
 mod scale;
+mod values;

@@ -140,6 +140,11 @@ fn run(seed: u64, rounds: u64, options: Options) {
                 let mut bucket = tx.create_bucket_if_missing(name.as_bytes()).unwrap();
                 bucket.set_fill_percent([0.5, 0.9, 0.1][rng.below(3) as usize]);
                 change(&mut bucket, nested, &mut rng, 2, deleting);
+                if round % 2 == 1 {
+                    tx.write_pages().unwrap();
+                    let mut bucket = tx.bucket_mut(name.as_bytes()).unwrap();
+                    change(&mut bucket, nested, &mut rng, 2, deleting);
+                }
             }
         }
         if rng.below(12) == 0 && model.buckets.remove("gamma".as_bytes()).is_some() {
