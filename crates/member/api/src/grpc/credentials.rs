@@ -161,7 +161,7 @@ impl Authenticator {
             tokens,
             started: Instant::now(),
             bcrypt_cost,
-            hashing: Arc::new(Semaphore::new((cores / 2).max(1))),
+            hashing: Arc::new(Semaphore::new(cores)),
             hash_queue: Arc::new(Semaphore::new(HASH_QUEUE_MAX)),
         }
     }

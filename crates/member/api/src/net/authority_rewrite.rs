@@ -12,6 +12,7 @@
 //! first request has such a path, the path becomes the query of `/` (see [`malformed_path`]).
 
 use std::borrow::Cow;
+use std::cell::RefCell;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -21,6 +22,7 @@ use ferrite_net::delegate_write;
 use http::Uri;
 use http::uri::Authority;
 use loona_hpack::Decoder;
+use loona_hpack::huffman::HuffmanDecoder;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::net::frames::PREFACE;
@@ -174,6 +176,8 @@ impl HeaderRewriter {
             self.pass(&block, out);
         } else if flags & END_HEADERS == 0 {
             self.block = Some(block);
+        } else if !self.rewriting && valid_beginning(&block.encoded).is_some() {
+            self.pass(&block, out);
         } else {
             match self.reencode(&block.encoded) {
                 Ok(anew) if self.rewriting || anew.rewritten => {
@@ -227,6 +231,36 @@ struct ReencodedBlock {
     headers: Vec<u8>,
     /// At least one value was replaced.
     rewritten: bool,
+}
+
+/// Returns `Some` if a header block begins with a valid authority and path, in the form that most clients use.
+///
+/// [`Decoder`] builds a Huffman table for each string, which would take longer than all the rest of a new connection.
+fn valid_beginning(mut block: &[u8]) -> Option<()> {
+    thread_local!(static HUFFMAN: RefCell<HuffmanDecoder> = RefCell::new(HuffmanDecoder::new()));
+    let (mut has_authority, mut has_path) = (false, false);
+    while !(has_authority && has_path) {
+        // RFC 7541, section 6: a method or a scheme from the static table, or a name from that table and a literal value.
+        let (name, is_found) = match block.split_off_first()? {
+            0x82 | 0x83 | 0x86 | 0x87 => continue,
+            0x01 | 0x41 => (":authority", &mut has_authority),
+            0x04 | 0x05 | 0x44 | 0x45 => (":path", &mut has_path),
+            _ => return None,
+        };
+        let head = *block
+            .split_off_first()
+            .filter(|head| *head & 0x7f != 0x7f)?;
+        let value = block.split_off(..usize::from(head & 0x7f))?;
+        let value = match head & 0x80 {
+            0 => Cow::Borrowed(value),
+            _ => HUFFMAN.with_borrow_mut(|it| it.decode(value)).ok()?.into(),
+        };
+        *is_found = true;
+        replacement_for(name.as_bytes(), &value)
+            .is_none()
+            .then_some(())?;
+    }
+    Some(())
 }
 
 /// Returns the replacement for a header's value that the library would reject.
@@ -395,6 +429,19 @@ mod tests {
             frames = &frames[FRAME_HEADER + length..];
         }
         all
+    }
+
+    #[test]
+    fn only_a_valid_authority_and_path_pass_without_the_decoder() {
+        // RFC 7541, appendix C.4.1, has this authority: `www.example.com`.
+        let valid = b"\x41\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
+        let passes = |path: &[u8], authority: &[u8]| {
+            valid_beginning(&[b"\x83\x86", path, authority].concat()).is_some()
+        };
+        assert!(passes(b"\x45\x02/a", valid));
+        assert!(!passes(b"\x45\x02ab", valid));
+        assert!(!passes(b"\x45\x02/a", b"\x41\x05/sock"));
+        assert!(!passes(b"\x45\x02/a", &valid[..9]));
     }
 
     #[test]

@@ -20,7 +20,11 @@ const LARGE_BOUNDS: [(&str, &str); 4] = [
 pub fn text(page: MetricFamilies) -> prometheus::Result<String> {
     let mut text = TextEncoder.encode_to_string(&families(page))?;
     for (library, etcd) in LARGE_BOUNDS {
-        text = text.replace(library, etcd);
+        // Unlike `str::replace`, this uses the processor's vector instructions and makes no copy.
+        let places = Vec::from_iter(memchr::memmem::find_iter(text.as_bytes(), library));
+        for start in places.into_iter().rev() {
+            text.replace_range(start..start + library.len(), etcd);
+        }
     }
     Ok(text)
 }

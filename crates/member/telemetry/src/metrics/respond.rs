@@ -77,7 +77,7 @@ fn formatted(page: MetricFamilies, headers: &HeaderMap) -> prometheus::Result<Re
 
 /// Compresses the body. Writing to memory cannot fail; if it did, the body would be sent uncompressed.
 fn gzip(body: &[u8]) -> Option<Vec<u8>> {
-    let mut encoder = GzEncoder::new(Vec::with_capacity(body.len() / 8), Compression::default());
+    let mut encoder = GzEncoder::new(Vec::with_capacity(body.len() / 8), Compression::fast());
     encoder.write_all(body).ok()?;
     encoder.finish().ok()
 }

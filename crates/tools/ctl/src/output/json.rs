@@ -18,12 +18,16 @@ impl Object {
         Self("{".to_owned())
     }
 
-    fn raw(mut self, name: &str, value: &str) -> Self {
-        if self.0.len() > 1 {
-            self.0.push(',');
-        }
-        self.0.push_str(&format!("\"{name}\":{value}"));
+    /// Adds a field, whose value `write` appends.
+    fn field(mut self, name: &str, write: impl FnOnce(&mut String)) -> Self {
+        let separator = if self.0.len() > 1 { "," } else { "" };
+        self.0.extend([separator, "\"", name, "\":"]);
+        write(&mut self.0);
         self
+    }
+
+    fn raw(self, name: &str, value: &str) -> Self {
+        self.field(name, |out| out.push_str(value))
     }
 
     fn optional(self, name: &str, value: Option<String>) -> Self {
@@ -55,7 +59,11 @@ impl Object {
         if value.is_empty() {
             return self;
         }
-        self.raw(name, &format!("\"{}\"", base64(value)))
+        self.field(name, |out| {
+            out.push('"');
+            STANDARD.encode_string(value, out);
+            out.push('"');
+        })
     }
 
     fn texts(self, name: &str, values: &[String]) -> Self {
@@ -66,7 +74,7 @@ impl Object {
         if values.is_empty() {
             return self;
         }
-        self.raw(name, &array(values, one))
+        self.field(name, |out| push_array(out, values, one))
     }
 
     fn end(mut self) -> String {
@@ -75,9 +83,18 @@ impl Object {
     }
 }
 
+fn push_array<T>(out: &mut String, values: &[T], one: impl Fn(&T) -> String) {
+    out.push('[');
+    for (position, value) in values.iter().enumerate() {
+        out.extend([if position > 0 { "," } else { "" }, &one(value)]);
+    }
+    out.push(']');
+}
+
 fn array<T>(values: &[T], one: impl Fn(&T) -> String) -> String {
-    let parts: Vec<String> = values.iter().map(one).collect();
-    format!("[{}]", parts.join(","))
+    let mut out = String::new();
+    push_array(&mut out, values, one);
+    out
 }
 
 /// A JSON array. An empty one becomes `null`, like a nil slice in Go.

@@ -142,7 +142,20 @@ impl Printer {
 
     /// Prints the response to `get`.
     pub fn get(self, r: &pb::RangeResponse) -> Result<(), Failure> {
-        self.emit_kv(r, simple::get, fields::get, json::get)
+        /// Pairs that are printed together. The text of all pairs would take as much memory as the response.
+        const PAIRS_AT_ONCE: usize = 64;
+        if self.form != OutputFormat::Simple {
+            return self.emit_kv(r, simple::get, fields::get, json::get);
+        }
+        let mut out = Vec::new();
+        for pairs in r.kvs.chunks(PAIRS_AT_ONCE) {
+            out.clear();
+            pairs
+                .iter()
+                .for_each(|pair| simple::kv(self, &mut out, pair));
+            console::out(&out);
+        }
+        Ok(())
     }
 
     /// Prints the response to `del`.

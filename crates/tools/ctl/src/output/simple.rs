@@ -9,7 +9,7 @@ use ferrite_proto::mvccpb::{Event, KeyValue};
 use super::{Health, Printer, table};
 use crate::console;
 
-fn kv(p: Printer, out: &mut Vec<u8>, kv: &KeyValue) {
+pub fn kv(p: Printer, out: &mut Vec<u8>, kv: &KeyValue) {
     if !p.value_only {
         push_line(out, &kv.key, p.hex);
     }
