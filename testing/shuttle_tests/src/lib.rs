@@ -26,6 +26,10 @@ pub mod error;
 #[path = "../../../crates/pure/mvcc/src/indexed_fields.rs"]
 mod indexed_fields;
 
+#[path = "../../../crates/pure/mvcc/src/pair_encoding.rs"]
+#[expect(dead_code, reason = "the rest of the store uses all of it")]
+mod pair_encoding;
+
 #[path = "../../../crates/pure/mvcc/src/summary.rs"]
 pub mod summary;
 

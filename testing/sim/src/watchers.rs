@@ -2,7 +2,7 @@
 //! order of revisions, and the events of a revision together. A progress notification follows all events up to its
 //! revision, and is behind none that was sent. Watchers move to another member when their member fails, and some are slow.
 
-use ferrite_mvcc::EventKind;
+use ferrite_mvcc::{EventKind, EventRef};
 use ferrite_node::state::watch_hub::{Step, WatchStream};
 use ferrite_watch::{Delivery, WatcherRequest};
 
@@ -174,8 +174,8 @@ impl World {
                 ..
             } => {
                 let events: Vec<_> = batch
-                    .select(selection)
-                    .map(|(_, event)| event.clone())
+                    .selected_events(selection)
+                    .map(EventRef::to_event)
                     .collect();
                 let last = events.last().map_or(next, |event| event.kv.mod_revision);
                 let wanted: Vec<KeyEvent> = self
@@ -205,7 +205,7 @@ impl World {
                     ));
                 }
                 if prev {
-                    let find = |event: &_| stream.previous(event);
+                    let find = |event: EventRef<'_>| stream.previous(event);
                     let sent = match batch.to_proto_with_previous(selection, &find, usize::MAX) {
                         Ok(sent) => sent.unwrap_or_default(),
                         // None of these events was sent, so the stream ends.

@@ -9,12 +9,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ferrite_bolt::{
-    Bucket as BoltBucket, CommitStats, Db, Error as BoltError, Opening, Options, ReadTx, WriteTx,
+    Bucket as BoltBucket, CommitStats, Db, Error as BoltError, Opening, Options, ReadTx, Wanted,
+    WriteTx,
 };
 use ferrite_failpoints::failpoint;
 use ferrite_mvcc::file::read_summaries;
 use ferrite_mvcc::schema::Bucket;
-use ferrite_mvcc::{Batch, FileView, ReadBatches, ReadError, Summary, VisitBatch, VisitSummary};
+use ferrite_mvcc::{
+    Batch, FileView, ReadBatches, ReadError, Record, Summary, VisitBatch, VisitSummary,
+};
 use ferrite_wal::fs::OpenMode;
 use parking_lot::Mutex;
 
@@ -34,6 +37,9 @@ impl DatabaseOptions {
 
 /// The pages of the key bucket are packed, because new keys are always the largest.
 const KEY_FILL_PERCENT: f64 = 1.0;
+
+/// Most changes that a commit holds in memory. Each takes about 350 bytes there, and one request can delete any number of keys.
+const CHANGES_AT_ONCE: usize = 8192;
 
 /// An immutable view of the file.
 pub struct DatabaseView {
@@ -106,6 +112,18 @@ impl FileView for DatabaseView {
             Some(found) => found.get(key).map_err(|error| self.read_error(error)),
             None => Ok(None),
         }
+    }
+
+    fn read_records(&self, records: &[Record], out: &mut [u8]) -> Result<Option<usize>, ReadError> {
+        let Some(bucket) = self.bucket(Bucket::Key) else {
+            return Ok((!records.is_empty()).then_some(0));
+        };
+        let wanted = records.iter().map(|record| Wanted {
+            key: record.key.encode(),
+            checksum: record.checksum,
+            place: record.place.clone(),
+        });
+        (bucket.read_values(&Vec::from_iter(wanted), out)).map_err(|error| self.read_error(error))
     }
 
     fn is_cached(&self, read: &mut dyn FnMut()) -> bool {
@@ -410,14 +428,16 @@ fn write_changes(
             .iter(bucket)
             .filter(|(key, _)| wanted(bucket, key))
             .peekable();
-        if changes.peek().is_none() {
-            continue;
+        while changes.peek().is_some() {
+            let mut into = tx.bucket_mut(bucket.name().as_bytes())?;
+            if bucket == Bucket::Key {
+                into.set_fill_percent(KEY_FILL_PERCENT);
+            }
+            into.change_all(changes.by_ref().take(CHANGES_AT_ONCE))?;
+            if changes.peek().is_some() {
+                tx.write_pages()?;
+            }
         }
-        let mut into = tx.bucket_mut(bucket.name().as_bytes())?;
-        if bucket == Bucket::Key {
-            into.set_fill_percent(KEY_FILL_PERCENT);
-        }
-        into.change_all(changes.map(|(key, value)| (key, value.cloned())))?;
     }
     Ok(())
 }

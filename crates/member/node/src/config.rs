@@ -223,6 +223,13 @@ impl Config {
         Budget::of(self.memory_limit)
     }
 
+    /// The most memory in bytes that one transaction may take beyond its message.
+    pub fn request_memory_max(&self) -> usize {
+        self.budget()
+            .transaction_bytes()
+            .max(self.max_request_bytes)
+    }
+
     /// Where the files of the member are, and how they are written.
     pub fn directory(&self) -> DataDir {
         DataDir {

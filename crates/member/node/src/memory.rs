@@ -91,8 +91,8 @@ impl Budget {
         self.bytes(Share::Changes) / 2
     }
 
-    /// Values that one transaction may keep with `ignore_value`. The apply stage copies them at once, and so does their commit.
-    pub fn kept_bytes(self) -> usize {
+    /// What one transaction may take beyond its message: for its operations, or for the values that it keeps with `ignore_value`.
+    pub(crate) fn transaction_bytes(self) -> usize {
         self.bytes(Share::Requests) / 2
     }
 

@@ -10,11 +10,10 @@ use ferrite_datadir::disk::Disk;
 use ferrite_datadir::engine::DatabaseView;
 use ferrite_datadir::files::DatabaseFiles;
 use ferrite_datadir::metadata::DatabaseMetadata;
+use ferrite_mvcc::IndexedFields;
 use ferrite_mvcc::file::read_summaries;
 use ferrite_mvcc::schema::BucketKey;
-use ferrite_proto::mvccpb::KeyValue;
 use ferrite_wal::fs::OpenMode;
-use prost::Message;
 
 use crate::error::Error;
 
@@ -98,10 +97,10 @@ fn verify_database(
 ///
 /// # Errors
 /// A description of the invalid part.
-pub fn revision(key: &[u8], value: &[u8]) -> Result<(BucketKey, KeyValue), String> {
+pub fn revision<'v>(key: &[u8], value: &'v [u8]) -> Result<(BucketKey, IndexedFields<'v>), String> {
     let at =
         BucketKey::decode(key).map_err(|error| format!("cannot parse revision key: {error}"))?;
-    let kv = KeyValue::decode(value).map_err(|error| {
+    let kv = IndexedFields::decode(value).map_err(|error| {
         format!(
             "cannot unmarshal value of revision {}: {error}",
             at.revision.main

@@ -66,7 +66,7 @@ pub fn follow_expiries(node: &Node) {
     }
 }
 
-fn write_expiry(lease: i64, keys: Vec<Box<[u8]>>, revision: Result<i64, &Error>) {
+fn write_expiry(lease: i64, keys: Vec<Arc<[u8]>>, revision: Result<i64, &Error>) {
     let mut entry = Entry::default();
     entry.revocation(lease, keys);
     entry.set_revision(revision.unwrap_or_default());

@@ -1,5 +1,7 @@
 //! Requests about users and roles, and the permission checks of all other requests.
 
+use std::sync::Arc;
+
 use ferrite_auth::{AuthInfo, AuthResponse, Checker, Error, State, Store};
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::Version;
@@ -73,7 +75,7 @@ impl Applier {
     pub(crate) fn permit_with_leases(
         &self,
         request: &InternalRaftRequest,
-        check: impl FnOnce(&Checker<'_, &dyn Fn(i64) -> Option<Vec<Box<[u8]>>>>) -> Result<(), Error>,
+        check: impl FnOnce(&Checker<'_, &dyn Fn(i64) -> Option<Vec<Arc<[u8]>>>>) -> Result<(), Error>,
     ) -> Result<(), ApplyError> {
         let keys = |id| self.lessor().keys(id);
         self.permit(request, |state, auth_info| {

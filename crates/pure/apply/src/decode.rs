@@ -14,7 +14,7 @@ use crate::known_fields::known_fields;
 
 /// The most levels in the transaction of a client: all that etcd takes with the default of `--max-txn-ops`. A member handles such a
 /// request and its response recursively, on the stacks of ordinary threads.
-const CLIENT_LEVELS_MAX: usize = 128;
+pub(crate) const CLIENT_LEVELS_MAX: usize = 128;
 
 /// The most levels that are decoded. etcd allows one for each of `--max-txn-ops`, but etcd 3.7 decodes at most 10,000 nested
 /// messages, and each level has two.

@@ -13,6 +13,7 @@ mod error;
 mod known_fields;
 mod operation;
 mod response;
+mod txn_size;
 
 pub use alarms::{Alarms, MemberAlarm};
 pub use applier::{
@@ -25,3 +26,4 @@ pub use ferrite_auth::{AuthResponse as AuthAnswer, ROOT, State as AuthState, Vie
 pub use ferrite_lease::{Lessor, View as LeaseView};
 pub use operation::operation;
 pub use response::Response;
+pub use txn_size::TxnSize;

@@ -1,5 +1,7 @@
 //! Responses to applied requests.
 
+use std::sync::Arc;
+
 use ferrite_auth::AuthResponse;
 use ferrite_mvcc::kv::Deferred;
 use ferrite_proto::etcdserverpb as pb;
@@ -24,7 +26,7 @@ pub enum Response {
     /// Response to a lease grant.
     LeaseGrant(pb::LeaseGrantResponse),
     /// Response to a lease revocation, and the keys that it deleted.
-    LeaseRevoke(pb::LeaseRevokeResponse, Vec<Box<[u8]>>),
+    LeaseRevoke(pb::LeaseRevokeResponse, Vec<Arc<[u8]>>),
     /// Response to a lease checkpoint.
     LeaseCheckpoint(pb::LeaseCheckpointResponse),
     /// Response to an alarm request.

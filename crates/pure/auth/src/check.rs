@@ -1,5 +1,7 @@
 //! Checks the permissions for requests on keys and leases.
 
+use std::sync::Arc;
+
 use ferrite_proto::etcdserverpb::request_op::Request;
 use ferrite_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
@@ -15,7 +17,7 @@ pub struct Checker<'a, K> {
 
 impl<'a, K> Checker<'a, K>
 where
-    K: Fn(i64) -> Option<Vec<Box<[u8]>>>,
+    K: Fn(i64) -> Option<Vec<Arc<[u8]>>>,
 {
     /// Creates a checker. `lease_keys` returns the keys attached to a lease, or `None` if the lease does not exist.
     pub fn new(state: &'a State, auth_info: &'a AuthInfo, lease_keys: K) -> Self {

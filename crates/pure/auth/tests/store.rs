@@ -314,8 +314,11 @@ fn a_transaction_needs_permission_for_every_operation() {
     let state = f.store.view().state();
     let u = who(&f.store, "u");
     let on_lease = |id: i64| match id {
-        1 => Some(vec![Box::from(*b"w")]),
-        2 => Some(vec![Box::from(*b"w"), Box::from(*b"r")]),
+        1 => Some(vec![std::sync::Arc::from(*b"w")]),
+        2 => Some(vec![
+            std::sync::Arc::from(*b"w"),
+            std::sync::Arc::from(*b"r"),
+        ]),
         _ => None,
     };
     let checker = Checker::new(&state, &u, on_lease);

@@ -55,11 +55,21 @@ impl View {
     }
 
     /// The keys attached to a lease, in key order; `None` if the lease does not exist.
-    pub fn keys(&self, id: i64) -> Option<Vec<Box<[u8]>>> {
+    pub fn keys(&self, id: i64) -> Option<Vec<Arc<[u8]>>> {
         self.0
             .read()
             .get(&id)
-            .map(|lease| lease.keys.iter().map(|key| key[..].into()).collect())
+            .map(|lease| lease.keys.iter().cloned().collect())
+    }
+
+    /// Sums `measure` over the keys of a lease.
+    pub fn sum_keys(&self, id: i64, measure: impl Fn(&[u8]) -> usize) -> usize {
+        let leases = self.0.read();
+        let keys = leases
+            .get(&id)
+            .into_iter()
+            .flat_map(|lease| lease.keys.iter());
+        keys.map(|key| measure(key)).sum()
     }
 
     /// All leases, sorted by ID.
@@ -154,7 +164,7 @@ impl Lessor {
     }
 
     /// The keys attached to a lease, in key order; `None` if the lease does not exist.
-    pub fn keys(&self, id: i64) -> Option<Vec<Box<[u8]>>> {
+    pub fn keys(&self, id: i64) -> Option<Vec<Arc<[u8]>>> {
         self.shared.keys(id)
     }
 
@@ -200,16 +210,16 @@ impl LeaseAttachments for Lessor {
         }
     }
 
-    fn detach(&mut self, id: i64, key: &[u8]) {
+    fn detach(&mut self, id: i64, key: Arc<[u8]>) {
         if let Some(lease) = self.shared.0.write().get_mut(&id) {
-            lease.keys.remove(key);
+            lease.keys.remove(&key);
         }
     }
 }
 
 enum Attachment {
     Added(Arc<[u8]>),
-    Removed(Box<[u8]>),
+    Removed(Arc<[u8]>),
 }
 
 struct Together<'a> {
@@ -226,9 +236,9 @@ impl LeaseAttachments for Together<'_> {
         self.changes.push((id, Attachment::Added(key)));
     }
 
-    fn detach(&mut self, id: i64, key: &[u8]) {
+    fn detach(&mut self, id: i64, key: Arc<[u8]>) {
         if !injected_bug!("keys-stay-attached") {
-            self.changes.push((id, Attachment::Removed(key.into())));
+            self.changes.push((id, Attachment::Removed(key)));
         }
     }
 }
@@ -243,7 +253,7 @@ impl Drop for Together<'_> {
             if let Some(lease) = leases.get_mut(&id) {
                 match change {
                     Attachment::Added(key) => lease.keys.insert(key),
-                    Attachment::Removed(key) => lease.keys.remove(&*key),
+                    Attachment::Removed(key) => lease.keys.remove(&key),
                 };
             }
         }

@@ -5,16 +5,15 @@
 //! then in the file. A reader must never see a state in which the frozen changes are neither in the batch nor in the
 //! file, so both are replaced in one step.
 
-use std::cmp::Ordering;
-use std::iter::Peekable;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use crate::changes::{self, Change, Changes};
+use crate::changes::{BufferKey, Change, Changes, Deletions, Tombstones, overlay};
 use crate::error::ReadError;
 use crate::file::{FileView, Visit};
-use crate::schema::{BUCKETS, Bucket};
+use crate::pair_encoding::stored_length;
+use crate::schema::{BUCKETS, Bucket, TOMBSTONE_LEN};
 use crate::sync::{Arc, RwLock, unlock_fair};
 
 /// Immutable changes that are being committed to the file.
@@ -29,10 +28,8 @@ pub struct Batch {
 
 impl Batch {
     /// Returns the changes of one bucket in key order; `None` deletes the key.
-    pub fn iter(&self, bucket: Bucket) -> impl Iterator<Item = (&[u8], Option<&Bytes>)> {
-        self.buckets[bucket.slot()]
-            .iter()
-            .map(|(key, value)| (key, value.as_ref()))
+    pub fn iter(&self, bucket: Bucket) -> impl Iterator<Item = (BufferKey, Option<Bytes>)> {
+        self.buckets[bucket.slot()].range(&[], None)
     }
 
     /// Size of the keys and values written, in bytes.
@@ -47,12 +44,8 @@ impl Batch {
         self.buckets[bucket.slot()].insert(key, value);
     }
 
-    fn get(&self, bucket: Bucket, key: &[u8]) -> Option<&Change> {
+    fn get(&self, bucket: Bucket, key: &[u8]) -> Option<Change> {
         self.buckets[bucket.slot()].get(key)
-    }
-
-    fn range(&self, bucket: Bucket, from: &[u8], to: Option<&[u8]>) -> changes::Iter<'_> {
-        self.buckets[bucket.slot()].range(from, to)
     }
 }
 
@@ -91,6 +84,19 @@ impl Backend {
     /// Sets a value without copying it. `value` must not be a slice of a network buffer, which would stay in memory.
     pub fn put_owned(&self, bucket: Bucket, key: &[u8], value: Bytes) {
         self.shared.write().live.change(bucket, key, Some(value));
+    }
+
+    /// Adds the tombstones of the newest revision, from the sub-revision `first_sub` on.
+    pub(crate) fn put_tombstones(&self, first_sub: usize, deletions: &std::sync::Arc<Deletions>) {
+        let length = |key: &[u8]| TOMBSTONE_LEN + stored_length(key, &[], [0; 4]);
+        let bytes: usize = deletions.keys.iter().map(|key| length(key)).sum();
+        let live = &mut self.shared.write().live;
+        live.ops += deletions.keys.len();
+        live.bytes += bytes;
+        live.buckets[Bucket::Key.slot()].push_tombstones(Tombstones {
+            first_sub,
+            deletions: deletions.clone(),
+        });
     }
 
     /// Deletes a key.
@@ -190,14 +196,11 @@ impl Backend {
     }
 
     /// Returns a consistent view of the keys in one bucket from `from` (inclusive) to `to` (exclusive, optional).
-    /// Live changes outside of this range are missing.
+    /// Live changes outside of this range may be missing.
     pub fn view_of(&self, bucket: Bucket, from: &[u8], to: Option<&[u8]>) -> View {
         let shared = self.shared.read();
         let mut live = Batch::default();
-        let copy = &mut live.buckets[bucket.slot()];
-        for (key, change) in shared.live.range(bucket, from, to) {
-            copy.insert(key, change.clone());
-        }
+        live.buckets[bucket.slot()] = shared.live.buckets[bucket.slot()].copy_of(from, to);
         View {
             live,
             frozen: shared.frozen.clone(),
@@ -213,7 +216,7 @@ impl Backend {
         let file = {
             let shared = self.shared.read();
             match shared.buffered(bucket, key) {
-                Some(change) => return Ok(change.clone()),
+                Some(change) => return Ok(change),
                 None => shared.file.clone(),
             }
         };
@@ -229,7 +232,7 @@ impl Backend {
     ) -> Arc<dyn FileView> {
         let shared = self.shared.read();
         for key in keys {
-            found.push(shared.buffered(bucket, &key).cloned().flatten());
+            found.push(shared.buffered(bucket, &key).flatten());
         }
         shared.file.clone()
     }
@@ -267,7 +270,7 @@ impl Backend {
 }
 
 impl Shared {
-    fn buffered(&self, bucket: Bucket, key: &[u8]) -> Option<&Change> {
+    fn buffered(&self, bucket: Bucket, key: &[u8]) -> Option<Change> {
         self.live
             .get(bucket, key)
             .or_else(|| self.frozen.as_ref().and_then(|f| f.get(bucket, key)))
@@ -292,7 +295,7 @@ impl View {
             .get(bucket, key)
             .or_else(|| self.frozen.as_ref().and_then(|f| f.get(bucket, key)));
         match buffered {
-            Some(change) => Ok(change.clone()),
+            Some(change) => Ok(change),
             None => self.file.get(bucket, key),
         }
     }
@@ -330,36 +333,29 @@ impl View {
     ) -> Result<(), ReadError> {
         let nothing = Batch::default();
         let frozen = self.frozen.as_deref().unwrap_or(&nothing);
-        let mut overlay = Overlay {
-            live: self.live.range(bucket, from, to).peekable(),
-            frozen: frozen.range(bucket, from, to).peekable(),
-        };
-        let mut stopped = false;
-        self.file.scan(bucket, from, to, &mut |key, value| {
-            while let Some(next) = overlay.peek() {
-                match next.cmp(key) {
-                    Ordering::Greater => break,
-                    order => {
-                        let (over, change) = overlay.pop();
-                        if let (Some(over), Some(change)) = (over, change)
-                            && visit(over, change).is_break()
-                        {
-                            stopped = true;
-                            return ControlFlow::Break(());
-                        }
-                        if order.is_eq() {
-                            return ControlFlow::Continue(());
-                        }
-                    }
+        let [live, frozen] = [&self.live, frozen].map(|it| &it.buckets[bucket.slot()]);
+        let mut changes = overlay(live.range(from, to), frozen.range(from, to)).peekable();
+        let mut flow = ControlFlow::Continue(());
+        let mut visit_up_to = |key: &[u8], value: &[u8]| {
+            while let Some((changed, change)) = changes.next_if(|(next, _)| next[..] <= *key) {
+                if let Some(value) = change {
+                    visit(&changed, &value)?;
+                }
+                if changed[..] == *key {
+                    return ControlFlow::Continue(());
                 }
             }
-            let flow = visit(key, value);
-            stopped = flow.is_break();
+            visit(key, value)
+        };
+        self.file.scan(bucket, from, to, &mut |key, value| {
+            flow = visit_up_to(key, value);
             flow
         })?;
-        while !stopped && overlay.peek().is_some() {
-            if let (Some(key), Some(value)) = overlay.pop() {
-                stopped = visit(key, value).is_break();
+        while flow.is_continue()
+            && let Some((key, change)) = changes.next()
+        {
+            if let Some(value) = change {
+                flow = visit(&key, &value);
             }
         }
         Ok(())
@@ -373,35 +369,5 @@ impl View {
     /// Size of the file in bytes.
     pub fn size(&self) -> u64 {
         self.file.size()
-    }
-}
-
-/// The merged changes of both buffers in key order. Live changes override frozen ones.
-struct Overlay<'a> {
-    live: Peekable<changes::Iter<'a>>,
-    frozen: Peekable<changes::Iter<'a>>,
-}
-
-impl<'a> Overlay<'a> {
-    fn peek(&mut self) -> Option<&'a [u8]> {
-        let live = self.live.peek().map(|(k, _)| *k);
-        let frozen = self.frozen.peek().map(|(k, _)| *k);
-        match (live, frozen) {
-            (Some(live), Some(frozen)) => Some(if live <= frozen { live } else { frozen }),
-            (live, frozen) => live.or(frozen),
-        }
-    }
-
-    /// Removes the next key; also returns its value, or `None` if the key is deleted.
-    fn pop(&mut self) -> (Option<&'a [u8]>, Option<&'a Bytes>) {
-        let Some(next) = self.peek() else {
-            return (None, None);
-        };
-        let of = |item: Option<(&'a [u8], &'a Change)>| item.and_then(|(_, v)| v.as_ref());
-        let is_next = |item: &(&[u8], &Change)| item.0 == next;
-        let live = self.live.next_if(is_next);
-        let frozen = self.frozen.next_if(is_next);
-        let value = if live.is_some() { of(live) } else { of(frozen) };
-        (Some(next), value)
     }
 }

@@ -2,15 +2,12 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use ferrite_proto::mvccpb::KeyValue;
-
 use crate::error::Error;
+use crate::events::{EventRef, Events, Put};
 use crate::need::Need;
 use crate::pairs::{Entry, Page};
 use crate::pin::Pin;
 use crate::store::Store;
-use crate::write::{Event, EventKind};
 
 /// Looks up the pair that each event has written. A compaction does not change the results while this value exists.
 pub struct EventValues<'a> {
@@ -23,21 +20,18 @@ impl Store {
     ///
     /// # Errors
     /// [`Error::Compacted`].
-    pub fn detach_values(&self, events: &[Event]) -> Result<(Vec<Event>, EventValues<'_>), Error> {
-        let need = Need::of_pairs(events.iter().map(|event| &event.kv));
+    pub fn detach_values(&self, events: &Events) -> Result<(Events, EventValues<'_>), Error> {
+        let need = Need::of_events(events.iter());
         let values = EventValues {
             store: self,
             pin: self.pins.pin(&self.state.read(), need)?.into(),
         };
-        let mut copies = Vec::with_capacity(events.len());
-        for Event { kind, kv, .. } in events {
-            // A key may be a slice of its stored pair.
-            let (key, value) = (Bytes::copy_from_slice(&kv.key), Bytes::new());
-            let mut copy = Event::new(*kind, KeyValue { key, value, ..*kv });
-            if values.find(&copy)?.is_none() {
-                copy.kv.value = kv.value.clone();
+        let mut copies = Events::default();
+        for event in events.iter() {
+            match (values.find(event)?, event.put) {
+                (Some(_), Some(put)) => copies.push_put(Put::new(event.key, &[], put.numbers)),
+                _ => copies.push(event.to_event()),
             }
-            copies.push(copy);
         }
         Ok((copies, values))
     }
@@ -48,7 +42,7 @@ impl EventValues<'_> {
     ///
     /// # Errors
     /// [`Error::Compacted`] if the member has ended this reader.
-    pub fn length(&self, event: &Event) -> Result<Option<usize>, Error> {
+    pub fn length(&self, event: EventRef<'_>) -> Result<Option<usize>, Error> {
         Ok(self.find(event)?.map(|(_, version)| version.stored_bytes()))
     }
 
@@ -56,18 +50,19 @@ impl EventValues<'_> {
     ///
     /// # Errors
     /// As for [`EventValues::length`].
-    pub fn page(&self, event: &Event) -> Result<Page, Error> {
+    pub fn page(&self, event: EventRef<'_>) -> Result<Page, Error> {
         Ok(Page::of(&self.pin, Vec::from_iter(self.find(event)?)))
     }
 
     /// A put that its own transaction has replaced is not found.
-    fn find(&self, event: &Event) -> Result<Option<Entry>, Error> {
-        let (kv, state) = (&event.kv, self.store.state.read());
+    fn find(&self, event: EventRef<'_>) -> Result<Option<Entry>, Error> {
+        let Some([_, revision, number, _]) = event.put.map(|put| put.numbers) else {
+            return Ok(None);
+        };
+        let state = self.store.state.read();
         let (state, _) = self.pin.locate(&state, &self.store.backend)?;
-        let version = state.index.version_at(&kv.key, kv.mod_revision);
-        let own = version.filter(|it| {
-            event.kind == EventKind::Put && (it.main, it.version) == (kv.mod_revision, kv.version)
-        });
-        Ok(own.map(|version| (kv.key[..].into(), *version)))
+        let version = state.index.version_at(event.key, revision);
+        let own = version.filter(|it| (it.main, it.version) == (revision, number));
+        Ok(own.map(|version| (event.key.into(), *version)))
     }
 }

@@ -2,17 +2,28 @@
 //!
 //! The server implements it with the page engine. `MemFile` (feature `simulated-disk`) implements it in memory.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 
 use crate::error::ReadError;
 use crate::revision_batch::RevisionBatch;
-use crate::schema::Bucket;
+use crate::schema::{Bucket, BucketKey};
 use crate::summary::{Summary, VisitSummary};
 
 /// Callback for each key and value. [`ControlFlow::Break`] ends the scan.
 pub type Visit<'v> = &'v mut (dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'v);
+
+/// A record of the key bucket that the index knows, and where it goes in a buffer.
+#[derive(Debug, Clone)]
+pub struct Record {
+    /// Its key.
+    pub key: BucketKey,
+    /// The CRC-32C of its value.
+    pub checksum: u32,
+    /// The place of its value in the buffer.
+    pub place: Range<usize>,
+}
 
 /// Callback for each batch of revisions. [`ControlFlow::Break`] ends the reading.
 pub type VisitBatch<'v> = &'v mut (dyn FnMut(RevisionBatch) -> ControlFlow<()> + 'v);
@@ -27,6 +38,23 @@ pub trait FileView: Send + Sync + 'static {
     /// # Errors
     /// The file is unreadable or damaged.
     fn get(&self, bucket: Bucket, key: &[u8]) -> Result<Option<Bytes>, ReadError>;
+
+    /// Copies the values of records, which are in ascending order, to their places in `out`. Returns the position of the first record that
+    /// is missing or has another length, if there is one.
+    ///
+    /// # Errors
+    /// The file is unreadable or damaged.
+    fn read_records(&self, records: &[Record], out: &mut [u8]) -> Result<Option<usize>, ReadError> {
+        for (position, Record { key, place, .. }) in records.iter().enumerate() {
+            match self.get(Bucket::Key, &key.encode())? {
+                Some(value) if value.len() == place.len() => {
+                    out[place.clone()].copy_from_slice(&value);
+                }
+                _ => return Ok(Some(position)),
+            }
+        }
+        Ok(None)
+    }
 
     /// Runs `read`, whose reads of this file fail instead of waiting for the device. Returns whether none has failed for that reason.
     fn is_cached(&self, read: &mut dyn FnMut()) -> bool {

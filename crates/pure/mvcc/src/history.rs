@@ -7,19 +7,21 @@ use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::mvccpb::KeyValue;
 
 use crate::error::Error;
+use crate::events::{Event, EventKind, Events};
 use crate::key_range::KeyRange;
-use crate::range::{decode, missing};
+use crate::range::decode;
+use crate::records::{Records, adjacent_places};
 use crate::schema::{Bucket, BucketKey, Revision};
 use crate::state::{SLICE_KEYS, State};
 use crate::store::Store;
-use crate::write::{Event, EventKind};
+use crate::version::Version;
 
 /// A part of the history.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct History {
     /// The events in order, including all events of each revision. Put events contain the key-value pair, delete
     /// events only the key and `mod_revision`.
-    pub events: Vec<Event>,
+    pub events: Events,
     /// The first revision that is not included, at which the next call continues. At the end it is one above the
     /// current revision.
     pub next: i64,
@@ -33,52 +35,23 @@ const PLACES_MAX: usize = 128;
 /// Records whose revisions differ by at most this count as one place.
 const PLACE_REVISIONS: i64 = 16;
 
-/// Collects the records of one part of the history.
-struct Part {
-    history: History,
-    max_events: usize,
-    bytes_max: usize,
-    bytes: usize,
-}
-
-impl Part {
-    fn new(next: i64, max_events: usize, bytes_max: usize) -> Self {
-        let events = Vec::new();
-        Part {
-            history: History { events, next },
-            max_events,
-            bytes_max,
-            bytes: 0,
-        }
-    }
-
-    /// Ends the part before revision `main` if it is full. A revision is never split.
-    fn ends_before(&mut self, main: i64) -> bool {
-        let events = &self.history.events;
-        let is_full = events.len() >= self.max_events || self.bytes >= self.bytes_max;
-        let ends = is_full && events.last().is_some_and(|it| it.kv.mod_revision != main);
-        if ends {
-            self.history.next = main;
-        }
-        ends
-    }
-
-    fn push(&mut self, event: Event) {
-        self.bytes += event.memory();
-        self.history.events.push(event);
-    }
-}
-
 /// Searches the index for the records of some ranges, from main revision `from` on. Returns them in order, and the first
 /// revision that they do not cover. Returns `None` if the ranges have too many keys or versions.
 fn find_records(
     state: &State,
     ranges: &[(Bytes, Bytes)],
     from: i64,
-    max_events: usize,
-) -> Option<(Vec<BucketKey>, i64)> {
+    (max_events, bytes_max): (usize, usize),
+) -> Option<(Vec<Version>, i64)> {
     let (mut records, mut next, mut visits) = (Vec::new(), state.current + 1, 0);
     for (key, range_end) in ranges {
+        if state
+            .index
+            .count(KeyRange::new(key, range_end), state.current)
+            > VISITS_MAX
+        {
+            return None;
+        }
         for history in state.index.histories(KeyRange::new(key, range_end)) {
             let found_before = records.len();
             for version in history.after(Some(Revision::end_of(from - 1))) {
@@ -88,7 +61,7 @@ fn find_records(
                 if version.main >= next {
                     break;
                 }
-                records.push(version.key());
+                records.push(*version);
             }
             visits += 1;
             if visits + records.len() > VISITS_MAX {
@@ -96,18 +69,23 @@ fn find_records(
             }
         }
     }
-    records.retain(|record| record.revision.main < next);
-    records.sort_unstable();
+    records.retain(|record| record.main < next);
+    records.sort_unstable_by_key(Version::revision);
     // Ranges may overlap.
     records.dedup();
-    // The part ends before the first place that exceeds the limit.
-    let mains = records
-        .array_windows()
-        .map(|[a, b]| (a.revision.main, b.revision.main));
-    let mut jumps = mains.filter(|(a, b)| b - a > PLACE_REVISIONS);
-    if let Some((_, main)) = jumps.nth(PLACES_MAX - 1) {
-        next = main;
-        records.retain(|record| record.revision.main < next);
+    // The part ends before the first revision that exceeds a limit.
+    let (mut bytes, mut places) = (0, 1);
+    let last = (1..)
+        .zip(records.array_windows())
+        .find(|(count, [last, following])| {
+            bytes += last.stored_bytes() + size_of::<Event>();
+            places += usize::from(following.main - last.main > PLACE_REVISIONS);
+            following.main != last.main
+                && (*count >= max_events || bytes >= bytes_max || places > PLACES_MAX)
+        });
+    if let Some((count, [_, following])) = last {
+        next = following.main;
+        records.truncate(count);
     }
     Some((records, next))
 }
@@ -130,29 +108,21 @@ impl Store {
         let state = self.state.read();
         // At the compacted revision, the index and the database may have different versions.
         let is_indexed = (state.compacted.max(0) + 1..=state.current).contains(&from);
-        let found = is_indexed.then(|| find_records(&state, ranges, from, max_events));
-        let Some((records, next)) = found.flatten() else {
+        let found = is_indexed.then(|| find_records(&state, ranges, from, (max_events, bytes_max)));
+        let Some((versions, next)) = found.flatten() else {
             drop(state);
             return self.history(from, max_events, bytes_max);
         };
-        // Under the lock of the index, no compaction can delete these records.
-        let mut buffered = Vec::new();
-        let keys = records.iter().map(|record| record.encode());
-        let file = self.backend.buffered(Bucket::Key, keys, &mut buffered);
+        let (places, length) = adjacent_places(versions.iter());
+        let records = Records::new(&self.backend, versions.iter().zip(places.iter().cloned()));
         drop(state);
-        let mut part = Part::new(next, max_events, bytes_max);
-        for (record, buffered) in records.into_iter().zip(buffered) {
-            if part.ends_before(record.revision.main) {
-                break;
-            }
-            let key = record.encode();
-            let value = match buffered {
-                Some(value) => value,
-                None => (file.get(Bucket::Key, &key)?).ok_or_else(|| missing(record.revision))?,
-            };
-            part.push(stored_event(&key, &value)?);
+        let mut stored = vec![0; length];
+        records.read_into(&mut stored)?;
+        let (stored, mut events) = (Bytes::from(stored), Events::default());
+        for (version, place) in versions.iter().zip(places) {
+            events.push_record(version.key(), stored.slice(place))?;
         }
-        Ok(part.history)
+        Ok(History { events, next })
     }
 
     /// Returns the events from main revision `from` on: at least those of one revision, and about `max_events` or `bytes_max` of memory.
@@ -176,7 +146,7 @@ impl Store {
             }
             if from > state.current {
                 return Ok(History {
-                    events: Vec::new(),
+                    events: Events::default(),
                     next: from,
                 });
             }
@@ -187,27 +157,28 @@ impl Store {
         };
         let first = Revision::new(from.max(0), 0).encode();
         let end = Revision::new(current.saturating_add(1), 0).encode();
-        let mut part = Part::new(current + 1, max_events, bytes_max);
-        let mut bad = None;
+        let (mut events, mut next, mut outcome) = (Events::default(), current + 1, Ok(()));
         view.scan(Bucket::Key, &first, Some(&end), &mut |key, value| {
-            let event = match stored_event(key, value) {
-                Ok(event) => event,
-                Err(e) => {
-                    bad = Some(e);
-                    return ControlFlow::Break(());
+            let mut add = |at: BucketKey| {
+                // A revision is never split.
+                let is_full = events.len() >= max_events || events.memory() >= bytes_max;
+                if is_full && (events.last()).is_some_and(|it| it.revision != at.revision.main) {
+                    next = at.revision.main;
+                    return Ok(ControlFlow::Break(()));
                 }
+                (events.push_record(at, Bytes::copy_from_slice(value))).map(ControlFlow::Continue)
             };
-            if part.ends_before(event.kv.mod_revision) {
-                return ControlFlow::Break(());
-            }
-            part.push(event);
-            ControlFlow::Continue(())
+            decode_key(key).and_then(&mut add).unwrap_or_else(|error| {
+                outcome = Err(error);
+                ControlFlow::Break(())
+            })
         })?;
-        match bad {
-            Some(bad) => Err(bad),
-            None => Ok(part.history),
-        }
+        outcome.map(|()| History { events, next })
     }
+}
+
+fn decode_key(key: &[u8]) -> Result<BucketKey, Error> {
+    BucketKey::decode(key).map_err(|error| Error::Damaged(error.to_string()))
 }
 
 /// The event that a record of the key bucket stands for.
@@ -215,7 +186,7 @@ impl Store {
 /// # Errors
 /// The record is invalid.
 pub fn stored_event(key: &[u8], value: &[u8]) -> Result<Event, Error> {
-    let at = BucketKey::decode(key).map_err(|e| Error::Damaged(e.to_string()))?;
+    let at = decode_key(key)?;
     let kv = decode(at.revision, Bytes::copy_from_slice(value))?;
     Ok(if at.tombstone {
         Event::new(

@@ -1,4 +1,4 @@
-//! Decodes the fields of a stored [`KeyValue`](ferrite_proto::mvccpb::KeyValue) that the index needs.
+//! Decodes the fields of a stored [`KeyValue`](ferrite_proto::mvccpb::KeyValue) that the index and a sort need.
 //!
 //! A start decodes every revision. The generated code would allocate memory for each key and each value.
 
@@ -10,37 +10,53 @@ use prost::encoding::{
 /// Numbers of the fields in the message.
 const KEY: u32 = 1;
 const CREATE_REVISION: u32 = 2;
+const MOD_REVISION: u32 = 3;
 const VERSION: u32 = 4;
+const VALUE: u32 = 5;
 const LEASE: u32 = 6;
 
-/// The fields. The key is a part of the encoded bytes.
+/// The fields. The key and the value are parts of the encoded bytes.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct IndexedFields<'a> {
-    pub(crate) key: &'a [u8],
-    pub(crate) create_revision: i64,
-    pub(crate) version: i64,
-    pub(crate) lease: i64,
+pub struct IndexedFields<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// The revision at which the key was created.
+    pub create_revision: i64,
+    /// Number of puts since then.
+    pub version: i64,
+    /// The value.
+    pub value: &'a [u8],
+    /// The ID of the lease; 0 for none.
+    pub lease: i64,
 }
 
 impl<'a> IndexedFields<'a> {
     /// Decodes a `KeyValue` and skips its other fields.
-    pub(crate) fn decode(mut rest: &'a [u8]) -> Result<Self, DecodeError> {
+    ///
+    /// # Errors
+    /// The bytes are no such message.
+    pub fn decode(mut rest: &'a [u8]) -> Result<Self, DecodeError> {
         let mut fields = IndexedFields::default();
         while !rest.is_empty() {
             let (number, wire) = decode_key(&mut rest)?;
             let context = DecodeContext::default();
             match number {
-                KEY => {
+                KEY | VALUE => {
                     check_wire_type(WireType::LengthDelimited, wire)?;
                     let mut field = rest;
                     // Skipping checks that the input has as many bytes as the field announces.
                     skip_field(wire, number, &mut rest, context)?;
                     decode_varint(&mut field)?;
-                    fields.key = &field[..field.len() - rest.len()];
+                    let bytes = &field[..field.len() - rest.len()];
+                    match number {
+                        KEY => fields.key = bytes,
+                        _ => fields.value = bytes,
+                    }
                 }
                 CREATE_REVISION => {
                     int64::merge(wire, &mut fields.create_revision, &mut rest, context)?;
                 }
+                MOD_REVISION => int64::merge(wire, &mut 0, &mut rest, context)?,
                 VERSION => int64::merge(wire, &mut fields.version, &mut rest, context)?,
                 LEASE => int64::merge(wire, &mut fields.lease, &mut rest, context)?,
                 _ => skip_field(wire, number, &mut rest, context)?,
@@ -76,6 +92,7 @@ mod tests {
                 key: &kv.key,
                 create_revision: kv.create_revision,
                 version: kv.version,
+                value: &kv.value,
                 lease: kv.lease,
             });
             assert_eq!(IndexedFields::decode(&bytes[..len]).ok(), expected, "{len}");

@@ -15,8 +15,21 @@ pub(crate) struct KeyHistory {
 }
 
 /// Older versions of a key, oldest first. For most keys there are none, which costs only a pointer.
-#[derive(Default)]
-struct Older(VecDeque<Version>);
+enum Older {
+    /// It needs no second allocation. A deletion of many keys creates one for each.
+    One(Version),
+    Many(VecDeque<Version>),
+}
+
+impl Older {
+    /// Returns the versions in two parts.
+    fn as_slices(&self) -> [&[Version]; 2] {
+        match self {
+            Older::One(version) => [std::slice::from_ref(version), &[]],
+            Older::Many(versions) => versions.as_slices().into(),
+        }
+    }
+}
 
 const _: () = assert!(size_of::<KeyHistory>() == 72);
 
@@ -50,9 +63,8 @@ impl KeyHistory {
         if self.newest.revision() < end {
             return Some(&self.newest);
         }
-        let older = &self.older.as_deref()?.0;
-        let after = older.partition_point(|v| v.revision() < end);
-        older.get(after.checked_sub(1)?)
+        let mut parts = self.older.as_deref()?.as_slices().into_iter().rev();
+        parts.find_map(|part| part[..part.partition_point(|v| v.revision() < end)].last())
     }
 
     /// Whether the key existed at main revision `at`.
@@ -72,11 +84,8 @@ impl KeyHistory {
     /// Returns the versions after a revision, or all of them, oldest first.
     pub(crate) fn after(&self, revision: Option<Revision>) -> impl Iterator<Item = &Version> {
         let is_after = move |version: &Version| Some(version.revision()) > revision;
-        let older = self.older.iter().flat_map(move |older| {
-            older
-                .0
-                .range(older.0.partition_point(|version| !is_after(version))..)
-        });
+        let parts = self.older.iter().flat_map(|older| older.as_slices());
+        let older = parts.flat_map(move |part| &part[part.partition_point(|it| !is_after(it))..]);
         older.chain(is_after(&self.newest).then_some(&self.newest))
     }
 
@@ -90,29 +99,36 @@ impl KeyHistory {
             self.newest.sub
         );
         let old = std::mem::replace(&mut self.newest, next);
-        let older = &mut self.older.get_or_insert_default().0;
-        if older.len() == older.capacity() {
-            // Most keys have only one or two older versions: start with one instead of four.
-            older.reserve_exact(older.len().max(1));
+        match self.older.as_deref_mut() {
+            None => self.older = Some(Box::new(Older::One(old))),
+            Some(Older::Many(versions)) => versions.push_back(old),
+            Some(older @ &mut Older::One(first)) => *older = Older::Many([first, old].into()),
         }
-        older.push_back(old);
     }
 
     /// Removes one of several versions. The newest one can be removed only if it is a tombstone that follows another one.
     pub(crate) fn remove(&mut self, revision: Revision) {
-        let Some(Older(older)) = self.older.as_deref_mut() else {
+        let Some(older) = self.older.as_deref_mut() else {
             panic!("the only version of a key leaves with the key");
         };
-        let position = older.partition_point(|v| v.revision() < revision);
-        if older.remove(position).is_none() {
-            let previous = older.pop_back();
-            let previous = previous.filter(|it| it.tombstone && self.newest.tombstone);
+        let (removed, is_empty) = match older {
+            Older::One(version) => (Some(*version), true),
+            Older::Many(versions) => {
+                // The last of the older versions takes the place of the newest one.
+                let position = versions.partition_point(|v| v.revision() < revision);
+                let removed = versions.remove(position).or_else(|| versions.pop_back());
+                if versions.capacity() > 64 && versions.len() < versions.capacity() / 4 {
+                    versions.shrink_to(versions.len() * 2);
+                }
+                (removed, versions.is_empty())
+            }
+        };
+        if revision == self.newest.revision() {
+            let previous = removed.filter(|it| it.tombstone && self.newest.tombstone);
             self.newest = previous.unwrap_or_else(|| panic!("a deleted key stays deleted"));
         }
-        if older.is_empty() {
+        if is_empty {
             self.older = None;
-        } else if older.capacity() > 64 && older.len() < older.capacity() / 4 {
-            older.shrink_to(older.len() * 2);
         }
     }
 

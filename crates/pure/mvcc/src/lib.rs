@@ -13,6 +13,7 @@ mod compact;
 mod crc;
 mod error;
 mod event_values;
+mod events;
 pub mod file;
 mod forks;
 mod hash;
@@ -28,11 +29,13 @@ pub mod kv;
 #[cfg(feature = "simulated-disk")]
 mod memfile;
 mod need;
+mod pair_encoding;
 mod pairs;
 mod pin;
 mod prefix_sizes;
 mod previous_values;
 mod range;
+mod records;
 mod released;
 mod restore;
 mod revision_batch;
@@ -50,17 +53,20 @@ mod version;
 mod write;
 
 pub use backend::{Backend, Batch, View};
+pub use changes::BufferKey;
 pub use compact::CompactionProgress;
 pub use error::{Error, ReadError};
 pub use event_values::EventValues;
-pub use file::{FileView, ReadBatches, Visit, VisitBatch};
+pub use events::{Event, EventIter, EventKind, EventRef, Events};
+pub use file::{FileView, ReadBatches, Record, Visit, VisitBatch};
 pub use hash::HashJob;
 pub use hash_scan::HashKv;
 pub use history::{History, stored_event};
+pub use indexed_fields::IndexedFields;
 pub use kv::RequestError;
 #[cfg(feature = "simulated-disk")]
 pub use memfile::MemFile;
-pub use pairs::{Page, Pairs, field_bytes};
+pub use pairs::{Page, Pairs, field_bytes, put_field_head};
 pub use previous_values::PreviousValues;
 pub use range::{RangeOptions, RangeResult};
 pub use revision_batch::RevisionBatch;
@@ -69,7 +75,7 @@ pub use spill::{CreateSpillFile, Spill, SpillFile};
 pub use store::{LeaseAttachments, Loaded, NoLeases, RestoreOptions, Store, StoreStats};
 pub use summary::{REVISION_MAX, Summary, VisitSummary};
 pub use version::Version;
-pub use write::{Changes, Event, EventKind, WriteTxn};
+pub use write::{Changes, WriteTxn};
 
 /// Returns a source of pseudo-random numbers of 31 bits.
 #[cfg(test)]

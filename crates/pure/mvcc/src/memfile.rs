@@ -40,8 +40,8 @@ impl MemFile {
         for bucket in Bucket::ALL {
             for (key, value) in batch.iter(bucket) {
                 match value {
-                    Some(value) => next.put(bucket, key, value),
-                    None => next.delete(bucket, key),
+                    Some(value) => next.put(bucket, &key, &value),
+                    None => next.delete(bucket, &key),
                 }
             }
         }

@@ -1,8 +1,8 @@
 //! Which versions a long read needs, in a form that a compaction can compare with each version that it removes.
 
 use bytes::Bytes;
-use ferrite_proto::mvccpb::KeyValue;
 
+use crate::events::EventRef;
 use crate::key_range::KeyRange;
 
 /// The versions that one reader needs: those of a key range that were written and replaced within bounds.
@@ -32,11 +32,11 @@ impl Need {
         }
     }
 
-    /// The stored versions of these pairs, which are in the order of their revisions.
-    pub(crate) fn of_pairs<'p>(pairs: impl Iterator<Item = &'p KeyValue> + Clone) -> Self {
-        let keys = pairs.clone().map(|pair| &pair.key[..]);
+    /// The stored versions of these events, which are in the order of their revisions.
+    pub(crate) fn of_events<'e>(events: impl Iterator<Item = EventRef<'e>> + Clone) -> Self {
+        let keys = events.clone().map(|event| event.key);
         let (first, last) = (keys.clone().min(), keys.max());
-        let mut revisions = pairs.map(|pair| pair.mod_revision);
+        let mut revisions = events.map(|event| event.revision);
         let from = revisions.next().unwrap_or_default();
         Need {
             replaced_after: from,

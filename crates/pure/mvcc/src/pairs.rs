@@ -4,20 +4,24 @@
 //! is an encoded `KeyValue`, and goes into the response as it is.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ferrite_proto::etcdserverpb::RangeResponse;
 use ferrite_proto::mvccpb::KeyValue;
 use prost::Message as _;
+use prost::encoding::{WireType, encode_key, encode_varint};
 
 use crate::error::Error;
 use crate::index::Resume;
 use crate::indexed_fields::IndexedFields;
 use crate::key_range::KeyRange;
 use crate::kv::Selection;
+use crate::pair_encoding::{put_pair, stored_length};
 use crate::pin::Pin;
-use crate::range::{decode, missing, without_value};
-use crate::schema::{Bucket, Revision};
+use crate::records::Records;
+use crate::schema::Revision;
 use crate::state::SLICE_KEYS;
 use crate::store::Store;
 use crate::version::Version;
@@ -26,6 +30,9 @@ use crate::version::Version;
 const PAGE_KEYS: usize = 256;
 /// Size in bytes at which a decoded page ends.
 const PAGE_BYTES: usize = 64 << 10;
+
+/// The number of the field for the pairs in a [`RangeResponse`].
+const KVS_FIELD: u32 = 2;
 
 /// A key and one of its versions.
 pub(crate) type Entry = (Arc<[u8]>, Version);
@@ -97,7 +104,7 @@ pub struct Pairs {
 pub struct Page {
     pin: Arc<Pin>,
     entries: Vec<Entry>,
-    encoded: Vec<Bytes>,
+    keys_only: bool,
 }
 
 impl Page {
@@ -105,25 +112,59 @@ impl Page {
         Page {
             pin: Arc::clone(pin),
             entries,
-            encoded: Vec::new(),
+            keys_only: false,
         }
     }
 
     /// The size of the pairs that [`Page::read`] takes from the store.
     pub fn stored_bytes(&self) -> usize {
-        self.entries.iter().map(|it| it.1.stored_bytes()).sum()
+        let lengths = self.entries.iter().map(|it| it.1.stored_bytes());
+        lengths.filter(|_| !self.keys_only).sum()
     }
 
-    /// Reads the pairs, each as an encoded `KeyValue`.
+    /// Reads the pairs, and encodes them as the field with this number, which is below 16. Each value is copied once.
     ///
     /// # Errors
     /// As for [`Pairs::next_page`].
-    pub fn read(&self, store: &Store) -> Result<Vec<Bytes>, Error> {
-        match self.entries.is_empty() {
-            true => Ok(self.encoded.clone()),
-            false => read_stored(store, &self.pin, &self.entries),
+    pub fn read(&self, store: &Store, number: u32) -> Result<Vec<u8>, Error> {
+        /// Room for the fields after the pairs, so that they do not double the buffer.
+        const TAIL_MAX: usize = 16;
+        let mut out = Vec::new();
+        if self.keys_only {
+            for entry in &self.entries {
+                put_without_value(entry, number, &mut out);
+            }
+            return Ok(out);
         }
+        let lengths = self.entries.iter().map(|(_, it)| it.stored_bytes());
+        out.reserve_exact(lengths.clone().map(field_bytes).sum::<usize>() + TAIL_MAX);
+        // The pairs come in the order of the file, so each needs its place beforehand.
+        let places = Vec::from_iter(lengths.map(|length| {
+            put_field_head(number, length, &mut out);
+            out.resize(out.len() + length, 0);
+            out.len() - length..out.len()
+        }));
+        read_stored(store, &self.pin, &self.entries, &places, &mut out)?;
+        Ok(out)
     }
+}
+
+/// Encodes what precedes a nested message of this length in the field with this number.
+pub fn put_field_head(number: u32, length: usize, out: &mut Vec<u8>) {
+    encode_key(number, WireType::LengthDelimited, out);
+    encode_varint(length as u64, out);
+}
+
+/// Encodes the pair as the index knows it, in the field with this number.
+fn put_without_value((key, version): &Entry, number: u32, out: &mut Vec<u8>) {
+    let numbers = [
+        version.created,
+        version.main,
+        version.version,
+        version.lease,
+    ];
+    put_field_head(number, stored_length(key, &[], numbers), out);
+    put_pair(key, &[], numbers, out);
 }
 
 /// The size of a message of this length as a field of another one: a tag of one byte, the length, and the message.
@@ -204,12 +245,10 @@ impl Pairs {
             Source::Unsorted(_) => unreachable!("the pairs were sorted above"),
         }
         self.count -= entries.len();
-        let mut page = Page::of(&self.pin, entries);
-        if keys_only {
-            let encode = |entry| without_value(&entry).encode_to_vec().into();
-            page.encoded = page.entries.drain(..).map(encode).collect();
-        }
-        Ok(page)
+        Ok(Page {
+            keys_only,
+            ..Page::of(&self.pin, entries)
+        })
     }
 
     /// Reads and decodes the next pairs; `None` after the last.
@@ -221,59 +260,46 @@ impl Pairs {
             return Ok(None);
         }
         let page = self.next_page(store, PAGE_BYTES)?;
-        let page = page.read(store)?.into_iter().map(KeyValue::decode);
-        let page = page.collect::<Result<_, _>>();
-        page.map(Some)
+        let page = RangeResponse::decode(Bytes::from(page.read(store, KVS_FIELD)?));
+        page.map(|page| Some(page.kvs))
             .map_err(|error| Error::Damaged(error.to_string()))
     }
 }
 
-/// Reads and decodes one pair.
-pub(crate) fn read_one(store: &Store, pin: &Pin, entry: &Entry) -> Result<KeyValue, Error> {
-    let stored = read_stored(store, pin, std::slice::from_ref(entry))?.pop();
-    decode(entry.1.revision(), stored.unwrap_or_default())
-}
-
-/// Reads pairs as they are stored, and checks that they are those of the index.
-fn read_stored(store: &Store, pin: &Pin, entries: &[Entry]) -> Result<Vec<Bytes>, Error> {
-    let mut buffered = Vec::with_capacity(entries.len());
+/// Copies pairs as they are stored to their places in `out`, and checks that they are those of the index.
+pub(crate) fn read_stored(
+    store: &Store,
+    pin: &Pin,
+    entries: &[Entry],
+    places: &[Range<usize>],
+    out: &mut [u8],
+) -> Result<(), Error> {
     let mut copies = Vec::new();
-    let file = {
+    let records = {
         let state = store.state.read();
         let (state, backend) = pin.locate(&state, &store.backend)?;
-        let held = &state.index.held;
-        if held.copied_bytes() > 0 {
-            copies.extend(
-                entries
-                    .iter()
-                    .map(|(_, version)| held.copy_of(version).cloned()),
-            );
-        }
-        let keys = entries
-            .iter()
-            .map(|(_, version)| version.revision().encode());
-        backend.buffered(Bucket::Key, keys, &mut buffered)
+        let held = Some(&state.index.held).filter(|held| held.copied_bytes() > 0);
+        let versions = entries.iter().map(|(_, version)| version);
+        let uncopied = versions
+            .zip(places.iter().cloned())
+            .filter(|(version, place)| {
+                let copy = held.and_then(|held| held.copy_of(version));
+                copies.extend(copy.map(|copy| (copy.clone(), *version, place.clone())));
+                copy.is_none()
+            });
+        Records::new(backend, uncopied)
     };
-    let mut copies = copies.into_iter();
-    let read = |((key, version), buffered): (&Entry, Option<Bytes>)| {
-        if let Some(copy) = copies.next().flatten() {
-            return copy.read(version);
-        }
-        let revision = version.revision();
-        let stored = match buffered {
-            Some(stored) => stored,
-            None => {
-                (file.get(Bucket::Key, &revision.encode())?).ok_or_else(|| missing(revision))?
-            }
-        };
-        let has_key = IndexedFields::decode(&stored).is_ok_and(|fields| fields.key == &key[..]);
-        if !has_key || version.stored_bytes() != stored.len() {
+    for (copy, version, place) in copies {
+        out[place].copy_from_slice(&copy.read(version)?);
+    }
+    records.read_into(out)?;
+    for ((key, version), place) in entries.iter().zip(places) {
+        if !IndexedFields::decode(&out[place.clone()]).is_ok_and(|it| it.key == &key[..]) {
             return Err(Error::Damaged(format!(
                 "revision {}.{} holds another pair than the index says",
-                revision.main, revision.sub
+                version.main, version.sub
             )));
         }
-        Ok(stored)
-    };
-    entries.iter().zip(buffered).map(read).collect()
+    }
+    Ok(())
 }

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use ferrite_proto::mvccpb::KeyValue;
 
 use crate::error::Error;
+use crate::events::EventRef;
 use crate::need::Need;
 use crate::pairs::{Entry, Page};
 use crate::pin::Pin;
 use crate::range::RangeOptions;
 use crate::store::Store;
-use crate::write::Event;
 
 /// Looks up the pair that each event has replaced. A compaction does not change the results while this value exists.
 pub struct PreviousValues<'a> {
@@ -26,9 +26,9 @@ impl Store {
     ///
     /// # Errors
     /// As for [`Store::range`].
-    pub fn previous_value(&self, event: &Event) -> Result<Option<KeyValue>, Error> {
-        let (key, at) = (&event.kv.key, event.kv.mod_revision - 1);
-        match event.replaces {
+    pub fn previous_value(&self, event: EventRef<'_>) -> Result<Option<KeyValue>, Error> {
+        let (key, at) = (event.key, event.revision - 1);
+        match event.put.and_then(|put| put.replaces) {
             Some(revision) => self.get_known(key, revision, at).map(Some),
             None => self.get(key, at),
         }
@@ -59,9 +59,9 @@ impl Store {
     /// The values cannot be pinned.
     pub fn previous_values<'e>(
         &self,
-        events: impl Iterator<Item = &'e Event> + Clone,
+        events: impl Iterator<Item = EventRef<'e>> + Clone,
     ) -> Result<PreviousValues<'_>, Error> {
-        let written = Need::of_pairs(events.map(|event| &event.kv));
+        let written = Need::of_events(events);
         let state = self.state.read();
         let oldest = (written.replaced_after - 1).max(state.compacted);
         let need = Need {
@@ -82,7 +82,7 @@ impl PreviousValues<'_> {
     ///
     /// # Errors
     /// As for [`PreviousValues::page`].
-    pub fn length(&self, event: &Event) -> Result<Option<usize>, Error> {
+    pub fn length(&self, event: EventRef<'_>) -> Result<Option<usize>, Error> {
         Ok(self.find(event)?.map(|(_, version)| version.stored_bytes()))
     }
 
@@ -90,13 +90,13 @@ impl PreviousValues<'_> {
     ///
     /// # Errors
     /// [`Error::Compacted`] if the member has ended this reader.
-    pub fn page(&self, event: &Event) -> Result<Page, Error> {
+    pub fn page(&self, event: EventRef<'_>) -> Result<Page, Error> {
         self.store.counters.ranges.inc();
         Ok(Page::of(&self.pin, Vec::from_iter(self.find(event)?)))
     }
 
-    fn find(&self, event: &Event) -> Result<Option<Entry>, Error> {
-        let (key, revision) = (&event.kv.key[..], event.kv.mod_revision - 1);
+    fn find(&self, event: EventRef<'_>) -> Result<Option<Entry>, Error> {
+        let (key, revision) = (event.key, event.revision - 1);
         if event.creates_key() || revision < self.oldest {
             return Ok(None);
         }

@@ -31,7 +31,7 @@ pub trait LeaseAttachments {
     /// index's copy, so that keeping it takes no further memory.
     fn attach(&mut self, id: i64, key: Arc<[u8]>);
     /// Detaches `key` if it is attached to this lease.
-    fn detach(&mut self, id: i64, key: &[u8]);
+    fn detach(&mut self, id: i64, key: Arc<[u8]>);
 }
 
 /// An implementation without any leases, for tools.
@@ -43,7 +43,7 @@ impl LeaseAttachments for NoLeases {
         false
     }
     fn attach(&mut self, _: i64, _: Arc<[u8]>) {}
-    fn detach(&mut self, _: i64, _: &[u8]) {}
+    fn detach(&mut self, _: i64, _: Arc<[u8]>) {}
 }
 
 /// Options for restoring a store.

@@ -5,14 +5,19 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use ferrite_mvcc::kv::INLINE_BYTES;
-use ferrite_mvcc::{Event, EventKind};
+use ferrite_mvcc::{EventKind, EventRef, Events};
 use ferrite_proto::mvccpb::{self, KeyValue};
 
+use crate::selection::Selection;
+
 /// Looks up the previous value of an event.
-pub type PrevKvLookup<'a, E> = dyn Fn(&Event) -> Result<Option<KeyValue>, E> + 'a;
+pub type PrevKvLookup<'a, E> = dyn Fn(EventRef<'_>) -> Result<Option<KeyValue>, E> + 'a;
 
 /// Approximate size of a sent event besides its key and value, in bytes.
 const EVENT_OVERHEAD: usize = 64;
+
+/// Most events of a batch whose previous values are kept. The values of further ones would hardly fit.
+const CACHED_EVENTS_MAX: usize = INLINE_BYTES / EVENT_OVERHEAD;
 
 /// The kinds of events that a watcher excludes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,10 +49,8 @@ impl Filters {
 /// Events in order. A live batch holds one revision; a batch from history can hold many.
 #[derive(Debug)]
 pub struct Batch {
-    events: Vec<Event>,
-    /// Memory of the events in bytes.
-    event_memory: usize,
-    /// The part of it that the values take.
+    events: Events,
+    /// The part of their memory that the values take.
     value_bytes: usize,
     /// Set if several watchers want the previous values.
     previous: Option<PreviousCache>,
@@ -58,37 +61,10 @@ pub struct Batch {
 /// The previous values that watchers have looked up.
 #[derive(Debug)]
 struct PreviousCache {
+    /// One for each of the first events.
     cells: Box<[OnceLock<Option<KeyValue>>]>,
     /// Bytes of keys and values that it can still take.
     free_bytes: AtomicUsize,
-}
-
-/// The events of a batch that match one watcher.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Selection {
-    /// All of them.
-    All,
-    /// The events at these positions, in ascending order.
-    Indexes(Vec<u32>),
-}
-
-impl Selection {
-    /// Selects these positions of a batch with `events` events.
-    pub(crate) fn of(mut indexes: Vec<u32>, events: usize) -> Self {
-        if indexes.len() == events {
-            return Selection::All;
-        }
-        indexes.shrink_to_fit();
-        Selection::Indexes(indexes)
-    }
-
-    /// The memory of the positions in bytes.
-    pub(crate) fn memory(&self) -> usize {
-        match self {
-            Selection::All => 0,
-            Selection::Indexes(indexes) => size_of_val(&indexes[..]),
-        }
-    }
 }
 
 /// Bytes of previous values that a batch keeps. A value is usually about as large as the one that replaces it.
@@ -105,9 +81,9 @@ impl PreviousCache {
     fn offer(&self, index: usize, pair: Option<&KeyValue>) {
         let take = |free: usize| free.checked_sub(length_of(pair));
         let taken = (self.free_bytes).try_update(Ordering::Relaxed, Ordering::Relaxed, take);
-        if taken.is_ok() {
+        if let (Ok(_), Some(cell)) = (taken, self.cells.get(index)) {
             // A slice of the stored pair would keep its whole page in memory.
-            self.cells[index].get_or_init(|| {
+            cell.get_or_init(|| {
                 pair.map(|pair| KeyValue {
                     key: Bytes::copy_from_slice(&pair.key),
                     value: Bytes::copy_from_slice(&pair.value),
@@ -120,17 +96,15 @@ impl PreviousCache {
 
 impl Batch {
     /// Creates a batch from events in order, for this number of watchers that want previous values.
-    pub fn new(events: Vec<Event>, prev_kv_watchers: usize) -> Self {
-        let unused = (events.capacity() - events.len()) * size_of::<Event>();
-        let event_memory = events.iter().map(Event::memory).sum::<usize>() + unused;
+    pub fn new(events: Events, prev_kv_watchers: usize) -> Self {
+        let cached = events.iter().take(CACHED_EVENTS_MAX);
         let previous = (prev_kv_watchers > 1).then(|| PreviousCache {
-            cells: events.iter().map(|_| OnceLock::new()).collect(),
-            free_bytes: AtomicUsize::new(cache_bytes(event_memory)),
+            cells: cached.map(|_| OnceLock::new()).collect(),
+            free_bytes: AtomicUsize::new(cache_bytes(events.memory())),
         });
         Batch {
-            value_bytes: events.iter().map(|event| event.kv.value.len()).sum(),
+            value_bytes: events.iter().map(EventRef::value_length).sum(),
             events,
-            event_memory,
             previous,
             queued: AtomicUsize::new(0),
         }
@@ -138,71 +112,58 @@ impl Batch {
 
     /// The memory of all events in bytes. A delivery keeps them alive, however few it selects.
     pub(crate) fn event_memory(&self) -> usize {
-        self.event_memory
+        self.events.memory()
     }
 
     /// The most memory that the batch takes with its previous values, in bytes.
     pub fn memory(&self) -> usize {
         let previous = self.previous.as_ref().map_or(0, |cache| {
-            size_of_val(&*cache.cells) + cache_bytes(self.event_memory)
+            size_of_val(&*cache.cells) + cache_bytes(self.events.memory())
         });
-        size_of::<Batch>() + self.event_memory + previous
+        size_of::<Batch>() + self.events.memory() + previous
     }
 
     /// The memory of a copy without the values, in bytes; `None` if such a copy would save little.
     pub fn detached_memory(&self) -> Option<usize> {
-        let rest = size_of::<Batch>() + self.event_memory - self.value_bytes;
+        let rest = size_of::<Batch>() + self.events.memory() - self.value_bytes;
         // The store does not find a put that its own transaction has replaced.
         let mut seen = std::collections::BTreeSet::new();
-        let mut changes = self
-            .events
-            .iter()
-            .map(|it| (it.kv.mod_revision, &it.kv.key[..]));
+        let mut changes = self.events.iter().map(|it| (it.revision, it.key));
         let saves = self.memory() > INLINE_BYTES && rest < self.value_bytes;
         (saves && changes.all(|change| seen.insert(change))).then_some(rest)
     }
 
     /// The events.
-    pub fn events(&self) -> &[Event] {
+    pub fn events(&self) -> &Events {
         &self.events
     }
 
-    /// The selected events with their positions.
-    pub fn select<'a>(
-        &'a self,
-        selection: &'a Selection,
-    ) -> impl Iterator<Item = (usize, &'a Event)> + Clone {
-        let (all, indexes): (&[Event], &[u32]) = match selection {
-            Selection::All => (&self.events, &[]),
-            Selection::Indexes(indexes) => (&[], indexes),
-        };
-        all.iter().enumerate().chain(
-            indexes
-                .iter()
-                .filter_map(|index| Some((*index as usize, self.events.get(*index as usize)?))),
-        )
+    /// Number of selected events.
+    pub fn count(&self, selection: &Selection) -> usize {
+        selection.spans(self.events.len()).map(|it| it.len()).sum()
     }
 
     /// The selected events.
     pub fn selected_events<'a>(
         &'a self,
         selection: &'a Selection,
-    ) -> impl Iterator<Item = &'a Event> + Clone + Send {
-        self.select(selection).map(|(_, event)| event)
+    ) -> impl Iterator<Item = EventRef<'a>> + Clone + Send {
+        (selection.spans(self.events.len())).flat_map(|span| self.events.range(span))
     }
 
     /// Approximate size of the selected events in bytes.
     pub fn bytes(&self, selection: &Selection) -> usize {
-        self.select(selection)
-            .map(|(_, event)| event.kv.key.len() + event.kv.value.len() + EVENT_OVERHEAD)
+        self.selected_events(selection)
+            .map(|event| event.key.len() + event.value_length() + EVENT_OVERHEAD)
             .sum()
     }
 
     /// Converts the selected events to protobuf, without previous values.
     pub fn to_proto(&self, selection: &Selection) -> Vec<mvccpb::Event> {
-        self.select(selection)
-            .map(|(_, event)| mvccpb::Event::from(event.clone()))
-            .collect()
+        let mut events = Vec::with_capacity(self.count(selection));
+        let selected = self.selected_events(selection);
+        events.extend(selected.map(|event| mvccpb::Event::from(event.to_event())));
+        events
     }
 
     /// Converts the selected events to protobuf, with the previous value of each. Returns `None` if these values take more than
@@ -216,12 +177,13 @@ impl Batch {
         find: &PrevKvLookup<'_, E>,
         bytes_max: usize,
     ) -> Result<Option<Vec<mvccpb::Event>>, E> {
-        let mut events = Vec::with_capacity(self.select(selection).count());
+        let mut events = Vec::with_capacity(self.count(selection));
         let mut bytes = 0;
-        for (index, event) in self.select(selection) {
-            let mut sent = mvccpb::Event::from(event.clone());
+        let positions = selection.spans(self.events.len()).flatten();
+        for (index, event) in positions.zip(self.selected_events(selection)) {
+            let mut sent = mvccpb::Event::from(event.to_event());
             if !event.creates_key() {
-                let known = self.previous.as_ref().and_then(|it| it.cells[index].get());
+                let known = (self.previous.as_ref()).and_then(|it| it.cells.get(index)?.get());
                 sent.prev_kv = match known {
                     Some(known) => known.clone(),
                     None => find(event)?,

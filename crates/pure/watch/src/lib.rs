@@ -19,9 +19,10 @@ mod progress;
 mod queue;
 pub mod registry;
 mod scan;
+mod selection;
 mod slab;
 
-pub use batch::{Batch, Filters, Selection};
+pub use batch::{Batch, Filters};
 pub use fragment::{Extent, MESSAGE_BYTES_MAX, MessageSizer, split_between_revisions};
 pub use key_range::KeyRange;
 pub use matcher::Matcher;
@@ -30,3 +31,4 @@ pub use registry::{
     Allowance, CatchUp, CreateError, HistoryPage, Limits, Registry, Stats, StreamId, WatcherLag,
     WatcherRequest, Work,
 };
+pub use selection::Selection;

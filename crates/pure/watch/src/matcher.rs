@@ -97,10 +97,10 @@ impl Matcher {
         }
     }
 
-    /// Calls `found` once for each member whose range contains the key.
-    pub fn each(&self, key: &[u8], found: &mut impl FnMut(u32)) {
+    /// Calls `found` once for each range that contains the key, with the members of that range.
+    pub fn each<'m>(&'m self, key: &[u8], found: &mut impl FnMut(&'m BTreeSet<u32>)) {
         if let Some(members) = self.keys.get(key) {
-            members.iter().copied().for_each(&mut *found);
+            found(members);
         }
         stab(&self.ranges, key, found);
     }
@@ -203,7 +203,7 @@ fn merge(left: Link, right: Link) -> Link {
     }
 }
 
-fn stab(node: &Link, key: &[u8], found: &mut impl FnMut(u32)) {
+fn stab<'m>(node: &'m Link, key: &[u8], found: &mut impl FnMut(&'m BTreeSet<u32>)) {
     let Some(node) = node else { return };
     if !node.furthest.is_after(key) {
         return;
@@ -211,7 +211,7 @@ fn stab(node: &Link, key: &[u8], found: &mut impl FnMut(u32)) {
     stab(&node.left, key, found);
     if &node.start[..] <= key {
         if node.end.is_after(key) {
-            node.members.iter().copied().for_each(&mut *found);
+            found(&node.members);
         }
         stab(&node.right, key, found);
     }
@@ -253,8 +253,8 @@ mod tests {
                 matcher.remove(&key_range, member);
             }
             let mut found = BTreeSet::new();
-            matcher.each(&a, &mut |member| {
-                assert!(found.insert(member), "found twice")
+            matcher.each(&a, &mut |members| {
+                assert!(members.iter().all(|it| found.insert(*it)), "found twice")
             });
             let expected: BTreeSet<u32> = held
                 .iter()

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::batch::{Batch, Selection};
+use crate::batch::Batch;
+use crate::selection::Selection;
 
 /// A message to send on a stream.
 #[derive(Clone, Debug)]
@@ -62,10 +63,7 @@ impl Delivery {
         match self {
             Delivery::Events {
                 batch, selection, ..
-            } => match selection {
-                Selection::All => batch.events().len(),
-                Selection::Indexes(indexes) => indexes.len(),
-            },
+            } => batch.count(selection),
             Delivery::Progress { .. } | Delivery::Compacted { .. } => 0,
         }
     }

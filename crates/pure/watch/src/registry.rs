@@ -11,15 +11,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ferrite_injected_bugs::injected_bug;
-use ferrite_mvcc::{Changes, Event};
+use ferrite_mvcc::{Changes, Events};
 use thiserror::Error;
 
-use crate::batch::{Batch, Filters, Selection};
+use crate::batch::{Batch, Filters};
 use crate::key_range::KeyRange;
 use crate::matcher::Matcher;
 use crate::progress::StreamProgress;
 use crate::queue::{Delivery, Queued, Totals};
 use crate::scan::Scan;
+use crate::selection::{Selection, select};
 use crate::slab::Slab;
 
 /// Most watchers that read one batch of history together.
@@ -84,7 +85,7 @@ pub struct Allowance {
 impl Allowance {
     /// The memory that the stream would keep of a batch.
     fn memory_of(self, batch: &Batch) -> usize {
-        let first = batch.events().first().map(|event| event.kv.mod_revision);
+        let first = batch.events().iter().next().map(|event| event.revision);
         let detaches = self.detaches_from.is_some() && self.detaches_from <= first;
         (detaches.then(|| batch.detached_memory()).flatten()).unwrap_or(batch.memory())
     }
@@ -177,29 +178,15 @@ impl CatchUp {
         Arc::clone(&self.ranges)
     }
 
-    /// The positions of the events that match each watcher. The cost grows with the events and matches, so this runs
-    /// without access to the registry.
-    fn select(&self, events: &[Event]) -> BTreeMap<u32, Vec<u32>> {
-        let mut indexes: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
-        for (index, event) in (0u32..).zip(events) {
-            self.matcher.each(&event.kv.key, &mut |member| {
-                if let Some(reader) = self.readers.get(&member)
-                    && event.kv.mod_revision >= reader.next
-                    && reader.filters.pass(event.kind)
-                {
-                    indexes.entry(member).or_default().push(index);
-                }
-            });
-        }
-        indexes
-    }
-
     /// Adds a batch of history: all events of [`CatchUp::ranges`] from [`CatchUp::from`] up to, but not including, `next`.
-    pub fn into_page(self, events: Vec<Event>, next: i64) -> HistoryPage {
-        let indexes = self.select(&events).into_iter();
-        let selections: BTreeMap<_, _> = indexes
-            .map(|(number, indexes)| (number, Selection::of(indexes, events.len())))
-            .collect();
+    ///
+    /// The cost grows with the events and matches, so this runs without access to the registry.
+    pub fn into_page(self, events: Events, next: i64) -> HistoryPage {
+        let first_wanted = |number, kind| {
+            let reader: &Reader = self.readers.get(&number)?;
+            (reader.filters.pass(kind)).then(|| events.position_of(reader.next))
+        };
+        let selections = BTreeMap::from_iter(select(&self.matcher, &events, first_wanted));
         let wants_previous = |number: &&u32| self.readers.get(number).is_some_and(|it| it.prev_kv);
         let prev_kv_watchers = selections.keys().filter(wants_previous).count();
         HistoryPage {
@@ -525,7 +512,9 @@ impl Registry {
         );
         self.published = changes.revision;
         self.published_events += changes.events.len() as u64;
-        let found = self.matches(&changes.events);
+        let found = select(&self.synced, &changes.events, |number, kind| {
+            self.watchers.get(number)?.filters.pass(kind).then_some(0)
+        });
         if !found.is_empty() {
             let wants_previous =
                 |number: u32| self.watchers.get(number).is_some_and(|it| it.prev_kv);
@@ -549,30 +538,6 @@ impl Registry {
             self.pending_progress.remove(&stream);
             self.answer_progress(stream);
         }
-    }
-
-    /// Returns the synced watchers that some of these events concern.
-    fn matches(&self, events: &[Event]) -> Vec<(u32, Selection)> {
-        let each = |event: &Event, visit: &mut dyn FnMut(u32)| {
-            self.synced.each(&event.kv.key, &mut |number| {
-                if (self.watchers.get(number)).is_some_and(|it| it.filters.pass(event.kind)) {
-                    visit(number);
-                }
-            });
-        };
-        if let [event] = events {
-            let mut found = Vec::new();
-            each(event, &mut |number| found.push((number, Selection::All)));
-            return found;
-        }
-        let mut found: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
-        for (index, event) in (0u32..).zip(events) {
-            each(event, &mut |number| {
-                found.entry(number).or_default().push(index)
-            });
-        }
-        let select = |(number, indexes)| (number, Selection::of(indexes, events.len()));
-        found.into_iter().map(select).collect()
     }
 
     /// Empties the queues that begin with the oldest revisions, until the others have room.
@@ -915,7 +880,7 @@ impl Registry {
             ) = (queued.watcher, &queued.delivery)
                 && let Some(event) = batch.selected_events(selection).next()
             {
-                oldest_queued.entry(number).or_insert(event.kv.mod_revision);
+                oldest_queued.entry(number).or_insert(event.revision);
             }
         }
         let lag = |number: &u32| {

@@ -79,7 +79,7 @@ fn count(path: &Path, mut tally: UsageTally, timeout: Duration) -> Result<UsageR
         revision = at.revision.main;
         progress.add(1);
         if pair.key.starts_with(tally.prefix()) {
-            let size = sizes.entry(pair.key[..].into()).or_default();
+            let size = sizes.entry(pair.key.into()).or_default();
             size.add_version(value.len() as u64, at.tombstone);
         }
         Ok(())

@@ -67,9 +67,9 @@ pub fn status(path: &Path, timeout: Duration) -> Result<Status, Error> {
                 let (at, kv) = revision(key, value).map_err(|why| bad_revision(&why))?;
                 status.revision = at.revision.main;
                 if at.tombstone {
-                    living.remove(&kv.key[..]);
+                    living.remove(kv.key);
                 } else {
-                    living.insert(Vec::from(kv.key));
+                    living.insert(kv.key.to_vec());
                 }
                 Ok(())
             })

@@ -54,8 +54,8 @@ fn follow(stream: &mut WatchStream, mut last: i64, mut progress_requests: usize)
                 Delivery::Events {
                     batch, selection, ..
                 } => {
-                    for (_, event) in batch.select(&selection) {
-                        let revision = event.kv.mod_revision;
+                    for event in batch.selected_events(&selection) {
+                        let revision = event.revision;
                         assert_eq!(revision, last + 1, "the event after that of {last}");
                         last = revision;
                     }

@@ -25,7 +25,7 @@ impl File {
         for bucket in Bucket::ALL {
             for (key, value) in batch.iter(bucket) {
                 match value {
-                    Some(value) => next.0.insert((bucket, key.to_vec()), value.clone()),
+                    Some(value) => next.0.insert((bucket, key.to_vec()), value),
                     None => next.0.remove(&(bucket, key.to_vec())),
                 };
             }

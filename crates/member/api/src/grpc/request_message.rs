@@ -30,6 +30,12 @@ impl<B> Resumed<B> {
     pub fn forget(&mut self) {
         self.read.clear();
     }
+
+    /// Returns the bytes that follow the prefix of the received message.
+    pub fn received(&self) -> Option<&[u8]> {
+        let data = self.read.front()?.as_ref().ok()?.data_ref()?;
+        data.get(PREFIX_BYTES..)
+    }
 }
 
 impl<B: HttpBody<Data = Bytes, Error = hyper::Error> + Unpin> Resumed<B> {

@@ -8,7 +8,9 @@ use std::time::Duration;
 use ::http::header::{CONTENT_TYPE, USER_AGENT};
 use ::http::uri::PathAndQuery;
 use ::http::{HeaderMap, Request, Response};
+use ferrite_apply::TxnSize;
 use ferrite_metrics::grpc::{CallType, Method};
+use ferrite_mvcc::RequestError;
 use ferrite_proto::etcdserverpb::auth_server::AuthServer;
 use ferrite_proto::etcdserverpb::cluster_server::ClusterServer;
 use ferrite_proto::etcdserverpb::kv_server::{Kv as _, KvServer};
@@ -45,10 +47,12 @@ use crate::grpc::services::lifecycle::LifecycleService;
 use crate::grpc::services::lock::LockService;
 use crate::grpc::services::maintenance::MaintenanceService;
 use crate::grpc::services::watch::WatchService;
-use crate::grpc::services::{HealthStatus, LocalMember};
+use crate::grpc::services::{CallBudget, HealthStatus, LocalMember};
 use crate::grpc::{deadline, status, unary};
 use crate::net::connection::TlsConnectInfo;
-use crate::net::memory::{CallMemory, ClientMemory, Exhausted, Reservation};
+use crate::net::memory::{
+    CALL_BYTES, CallMemory, ClientMemory, ELEMENT_BYTES, Exhausted, Reservation, WAITER_BYTES,
+};
 use ferrite_telemetry::audit;
 use ferrite_telemetry::call::{CountedRequestBody, CountedResponseBody, ObservedCall};
 use ferrite_telemetry::call_record::{CallRecord, Observers, Sender};
@@ -267,9 +271,12 @@ impl Services {
             .map(|_| Arc::downgrade(&self.unfinished));
         let received = self.receive(record, request).await;
         if received.is_err() || self.is_excess(record, request) {
-            self.observers.metrics.pacing_refusals.inc();
-            return status::status(&ferrite_node::Error::TooManyRequests).into_http();
+            return self.too_many_requests().into_http();
         }
+        let _work = match self.reserve_work(record, request) {
+            Ok(reservation) => reservation,
+            Err(status) => return status.into_http(),
+        };
         let Ok(mut response) = if let Some(response) = self.call_kv(record, request).await {
             Ok(response)
         } else {
@@ -298,6 +305,37 @@ impl Services {
         (request.body_mut())
             .receive(self.receive_max, is_compressed, memory.as_ref())
             .await
+    }
+
+    /// Counts what a call takes beyond its message, before that is decoded.
+    fn reserve_work(
+        &self,
+        record: &CallRecord,
+        request: &CallRequest,
+    ) -> Result<Option<Reservation>, Status> {
+        let bytes = match record.method().map(|method| method.name) {
+            Some("Lock" | "Campaign") => WAITER_BYTES - CALL_BYTES,
+            // The URLs of a member have the same field numbers as the lists of a transaction.
+            Some("Txn" | "MemberAdd" | "MemberUpdate") => {
+                let size = TxnSize::of(request.body().received().unwrap_or_default());
+                let config = self.kv.member.node.config();
+                match size.elements * ELEMENT_BYTES {
+                    bytes if bytes <= config.request_memory_max() => bytes,
+                    _ if size.widest > config.max_txn_ops => {
+                        return Err(status::request(&RequestError::TooManyOps));
+                    }
+                    _ => return Err(status::status(&ferrite_node::Error::TooLarge)),
+                }
+            }
+            _ => return Ok(None),
+        };
+        let reserved = CallBudget::within(request.extensions()).reserve_request(bytes);
+        reserved.map_err(|_| self.too_many_requests())
+    }
+
+    fn too_many_requests(&self) -> Status {
+        self.observers.metrics.pacing_refusals.inc();
+        status::status(&ferrite_node::Error::TooManyRequests)
     }
 
     /// Whether this is a write that admission would refuse. Decoding it would take time from those that are served.

@@ -134,9 +134,9 @@ impl IndexFile {
                 Some(_) if injected_bug!("index-forgets-tombstones") && key.ends_with(b"t") => {}
                 Some(value) => self
                     .out
-                    .summary(Summary::of(key, value).map_err(io::Error::other)?)?,
+                    .summary(Summary::of(&key, &value).map_err(io::Error::other)?)?,
                 None => {
-                    let revision = BucketKey::decode(key).map_err(io::Error::other)?.revision;
+                    let revision = BucketKey::decode(&key).map_err(io::Error::other)?.revision;
                     self.out.deletion(revision.main, revision.sub)?;
                 }
             }

@@ -163,8 +163,7 @@ impl Node {
 
     /// Whether a transaction would copy more values than fit into the memory.
     pub fn keeps_too_much(&self, txn: &TxnRequest) -> bool {
-        let config = &self.0.config;
-        let limit = config.budget().kept_bytes().max(config.max_request_bytes);
+        let limit = self.0.config.request_memory_max();
         usize::try_from(Demand::Txn(txn).kept_bytes(self.store())).is_ok_and(|it| it > limit)
     }
 

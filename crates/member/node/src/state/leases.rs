@@ -341,8 +341,15 @@ impl LeaseManager {
         Ok(remaining.map(|remaining_seconds| TimeToLive {
             remaining_seconds,
             granted_seconds: lives.ttl_seconds,
-            keys: keys.into_iter().map(Bytes::from).collect(),
+            keys: keys.into_iter().map(Bytes::from_owner).collect(),
         }))
+    }
+
+    /// The memory in bytes that a response with the keys of a lease takes, until it is encoded.
+    pub fn memory_of_keys(&self, id: i64) -> usize {
+        // The message has a `Bytes` for each key, whose owner takes as much again.
+        self.view
+            .sum_keys(id, |key| 2 * size_of::<Bytes>() + key.len())
     }
 
     /// The index of the last entry that revokes a lease, unless it is applied.
@@ -372,7 +379,7 @@ impl LeaseManager {
     }
 
     /// The keys attached to a lease, as of this member's applied index; `None` if the lease does not exist.
-    pub fn keys(&self, id: i64) -> Option<Vec<Box<[u8]>>> {
+    pub fn keys(&self, id: i64) -> Option<Vec<Arc<[u8]>>> {
         self.view.keys(id)
     }
 

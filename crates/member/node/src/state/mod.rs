@@ -15,6 +15,8 @@ pub mod tokens;
 pub mod wait;
 pub mod watch_hub;
 
+use std::sync::Arc;
+
 use ferrite_apply::Response;
 
 use crate::channel::mailbox::{Reply, ReplyBatch};
@@ -35,7 +37,7 @@ pub enum ProposalStage {
 
 /// Is told the ID of a lease that this leader has revoked at its expiry, its keys, and the revision of their deletion.
 /// After an error the revocation may still take effect.
-pub type ExpiryObserver = fn(i64, Vec<Box<[u8]>>, Result<i64, &Error>);
+pub type ExpiryObserver = fn(i64, Vec<Arc<[u8]>>, Result<i64, &Error>);
 /// A waiting linearizable read.
 pub struct ReadWaiter {
     pub(crate) reply: Reply<Result<(), Error>>,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ferrite_injected_bugs::injected_bug;
-use ferrite_mvcc::{Changes, Error as StoreError, Event, History, Store};
+use ferrite_mvcc::{Changes, Error as StoreError, EventRef, History, Store};
 use ferrite_proto::Revision;
 use ferrite_proto::mvccpb::KeyValue;
 use ferrite_watch::{
@@ -466,7 +466,7 @@ impl WatchStream {
                     .selected_events(selection)
                     .filter(|it| !it.creates_key());
                 // A key may be a slice of its pair, which a hanging read must not keep in memory.
-                let wanted = events.map(|it| (it.kv.key.to_vec().into(), it.kv.mod_revision - 1));
+                let wanted = events.map(|it| (it.key.to_vec().into(), it.revision - 1));
                 keys.extend(wanted.take(SLICE_EVENTS_MAX - keys.len()));
             }
         }
@@ -491,7 +491,7 @@ impl WatchStream {
     ///
     /// # Errors
     /// [`WatchError::Damaged`]: the value exists but is unreadable.
-    pub fn previous(&self, event: &Event) -> Result<Option<KeyValue>, WatchError> {
+    pub fn previous(&self, event: EventRef<'_>) -> Result<Option<KeyValue>, WatchError> {
         match self.hub.0.store.previous_value(event) {
             Ok(found) => Ok(found),
             Err(StoreError::Damaged(_)) if injected_bug!("unreadable-is-absent") => Ok(None),

@@ -72,7 +72,7 @@ impl Draft {
             for bucket in Bucket::ALL {
                 let mut into = tx.create_bucket_if_missing(bucket.name().as_bytes())?;
                 into.set_fill_percent(1.0);
-                into.change_all(batch.iter(bucket).map(|(key, value)| (key, value.cloned())))?;
+                into.change_all(batch.iter(bucket))?;
             }
             tx.commit()?;
         }

@@ -172,7 +172,7 @@ impl LeaseAttachments for Leases<'_> {
         self.lessor.attach(id, key);
     }
 
-    fn detach(&mut self, id: i64, key: &[u8]) {
+    fn detach(&mut self, id: i64, key: Arc<[u8]>) {
         self.lessor.detach(id, key);
     }
 }
@@ -218,13 +218,13 @@ impl Replay<'_> {
                 )?;
             }
         }
-        for event in self.applier.apply(entry, |_| false)?.changes.events {
-            if event.kind == EventKind::Put {
-                self.undecided.remove(&event.kv.key);
-                self.report.doubtful.remove(&event.kv.key);
+        for event in self.applier.apply(entry, |_| false)?.changes.events.iter() {
+            if event.kind() == EventKind::Put {
+                self.undecided.remove(event.key);
+                self.report.doubtful.remove(event.key);
             }
             if !self.shifted.is_empty() {
-                self.shifted.insert(event.kv.key);
+                self.shifted.insert(Bytes::copy_from_slice(event.key));
             }
         }
         for key in affected {

@@ -1,6 +1,7 @@
 //! What a line of the audit log says about a request. No type here can hold a value, a password or a token.
 
 use std::fmt::Write as _;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ferrite_cli::key_text::{json_member, json_string};
@@ -150,16 +151,16 @@ impl Entry {
     }
 
     /// Adds a lease that is revoked, and the keys that are deleted with it.
-    pub fn revocation(&mut self, lease: i64, keys: Vec<Box<[u8]>>) {
+    pub fn revocation(&mut self, lease: i64, keys: Vec<Arc<[u8]>>) {
         self.id("lease", lease.cast_unsigned());
         self.set_deleted_keys(keys);
     }
 
     /// Replaces the keys with those that a revocation deletes.
-    pub fn set_deleted_keys(&mut self, keys: Vec<Box<[u8]>>) {
+    pub fn set_deleted_keys(&mut self, keys: Vec<Arc<[u8]>>) {
         self.operations.clear();
         for key in keys {
-            self.access(Access::DeleteRange, &key.into(), &Bytes::new());
+            self.access(Access::DeleteRange, &Bytes::from_owner(key), &Bytes::new());
         }
     }
 

@@ -31,7 +31,7 @@ fn a_lease_view_follows_changes_and_survives_a_restore() {
     lessor.grant(7, 60, &backend);
     lessor.attach(7, b"b"[..].into());
     lessor.attach(7, b"a"[..].into());
-    assert_eq!(view.keys(7).unwrap(), [Box::from(*b"a"), Box::from(*b"b")]);
+    assert_eq!(view.keys(7).unwrap(), [Arc::from(*b"a"), Arc::from(*b"b")]);
     assert_eq!(view.ids(), [7]);
     lessor.checkpoint(7, 20, true, &backend);
     assert_eq!(view.ttl(7).map(LeaseTtl::remaining_ttl_seconds), Some(20));
@@ -50,7 +50,7 @@ fn a_lease_view_follows_changes_and_survives_a_restore() {
     );
     assert_eq!(
         (view.keys(8), view.keys(7)),
-        (Some(vec![Box::from(*b"c")]), Some(Vec::new()))
+        (Some(vec![Arc::from(*b"c")]), Some(Vec::new()))
     );
     lessor.remove(8, &backend);
     assert_eq!(view.keys(8), None);
@@ -64,12 +64,12 @@ fn a_key_is_attached_to_one_existing_lease() {
     lessor.grant(1, 10, &backend);
     lessor.grant(2, 10, &backend);
     lessor.attach(1, b"k"[..].into());
-    lessor.detach(1, b"k");
+    lessor.detach(1, Arc::from(*b"k"));
     lessor.attach(2, b"k"[..].into());
     assert_eq!(lessor.keys(1).unwrap().len(), 0);
-    assert_eq!(lessor.keys(2).unwrap(), [Box::from(*b"k")]);
+    assert_eq!(lessor.keys(2).unwrap(), [Arc::from(*b"k")]);
     lessor.remove(1, &backend);
-    assert_eq!(lessor.keys(2).unwrap(), [Box::from(*b"k")]);
+    assert_eq!(lessor.keys(2).unwrap(), [Arc::from(*b"k")]);
     lessor.attach(1, b"late"[..].into());
     assert_eq!((lessor.keys(1), lessor.exists(1)), (None, false));
 }

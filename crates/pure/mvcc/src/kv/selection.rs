@@ -7,19 +7,19 @@ use ferrite_proto::etcdserverpb::range_request::SortTarget;
 use ferrite_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use super::plan::Plan;
-use super::value_order::sort_by_value;
+use super::value_order::ValueOrder;
 use super::{INLINE_BYTES, RequestError, header};
 use crate::error::Error;
 use crate::key_range::KeyRange;
 use crate::need::Need;
-use crate::pairs::{Entry, Pairs, Source, Walk, field_bytes, read_one};
+use crate::pair_encoding::stored_length;
+use crate::pairs::{Entry, Pairs, Source, Walk, field_bytes};
 use crate::pin::Pin;
 use crate::range::{ReadPoint, resolve_revision};
 use crate::schema::Revision;
 use crate::state::SLICE_KEYS;
 use crate::store::Store;
 use crate::version::Version;
-use crate::write::stored_length;
 
 /// A range whose pairs are being selected. It pins their versions, so a compaction does not end it.
 #[derive(Debug, Clone, PartialEq)]
@@ -225,8 +225,8 @@ impl Selection {
     fn sort(&mut self, store: &Store) -> Result<(), Error> {
         let (plan, list) = (&self.plan, &mut self.list);
         if plan.target == SortTarget::Value {
-            let value_of = |entry: &Entry| Ok(read_one(store, &self.pin, entry)?.value);
-            *list = sort_by_value(std::mem::take(list), |it| plan.order(it), value_of)?;
+            let (pin, order) = (&*self.pin, |it| plan.order(it));
+            ValueOrder { store, pin, order }.sort(list)?;
         } else {
             plan.sort(list, |(key, it)| {
                 (key, &[], [it.version, it.created, it.main])

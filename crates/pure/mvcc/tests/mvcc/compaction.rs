@@ -103,12 +103,9 @@ fn events_from_the_compacted_revision_on_are_complete() {
         m.restart();
         let first = compacted.max(2);
         let got = m.store.history(first, 1000, usize::MAX).unwrap();
-        let expected: Vec<_> = all
-            .iter()
-            .filter(|e| e.kv.mod_revision >= first)
-            .cloned()
-            .collect();
-        assert_eq!(got.events, expected, "compacted at {compacted}");
+        let expected = all.iter().filter(|e| e.revision >= first);
+        let expected = expected.map(|e| e.to_event());
+        assert_eq!(got.events, expected.collect(), "compacted at {compacted}");
         assert_eq!(got.next, 8);
         if compacted > 0 {
             let before = m.store.history(compacted - 1, 10, usize::MAX);
@@ -411,7 +408,7 @@ fn the_history_of_a_quiet_key_has_one_part_and_no_other_keys() {
     let read = |key: &'static str, end: &'static str| {
         let ranges = [(key.into(), end.into())];
         let part = m.store.history_of(&ranges, 2, 10, usize::MAX).unwrap();
-        let revisions = part.events.iter().map(|event| event.kv.mod_revision);
+        let revisions = part.events.iter().map(|event| event.revision);
         (revisions.collect::<Vec<_>>(), part.next)
     };
     assert_eq!(read("quiet", ""), (vec![2, 5_003], 5_004));
@@ -447,8 +444,8 @@ fn history_batches_end_between_revisions() {
     assert_eq!((first.events.len(), first.next), (6, 4));
     let rest = m.store.history(first.next, 1000, usize::MAX).unwrap();
     assert_eq!((rest.events.len(), rest.next), (10, 8));
-    assert_eq!(rest.events[9].kind, EventKind::Delete);
-    assert_eq!(rest.events[9].kv.mod_revision, 7);
+    let last = rest.events.last().unwrap();
+    assert_eq!((last.kind(), last.revision), (EventKind::Delete, 7));
     assert_eq!(m.store.history(8, 10, usize::MAX).unwrap().next, 8);
 }
 

@@ -83,14 +83,8 @@ fn a_watcher_holds_only_the_previous_values_of_its_events() {
     }
     compact(&member);
     assert_eq!(member.store.stats().garbage, 1);
-    assert!(
-        previous
-            .page(&events[0])
-            .unwrap()
-            .read(&member.store)
-            .unwrap()[0]
-            .ends_with(b"1")
-    );
+    let page = previous.page(events.last().unwrap()).unwrap();
+    assert!(page.read(&member.store, 1).unwrap().ends_with(b"1"));
 }
 
 #[test]

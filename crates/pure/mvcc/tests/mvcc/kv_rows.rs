@@ -460,7 +460,7 @@ fn kv16_deletes_remove_and_return_their_keys() {
         changes
             .events
             .iter()
-            .all(|e| e.kind == EventKind::Delete && e.kv.mod_revision == 8)
+            .all(|e| e.kind() == EventKind::Delete && e.revision == 8)
     );
     assert_eq!(m.put("a", "new"), 9);
     let a = m.store.get(b"a", 0).unwrap().unwrap();
@@ -614,7 +614,7 @@ fn kv22_a_transaction_takes_at_most_one_revision() {
         .collect();
     assert_eq!(revisions, [7, 7, 8, 8, 8]);
     assert_eq!(response.header.unwrap().revision, 8);
-    let names: Vec<_> = changes.events.iter().map(|e| &e.kv.key[..]).collect();
+    let names: Vec<_> = changes.events.iter().map(|e| e.key).collect();
     assert_eq!(names, [b"p", b"a", b"b"]);
     let unchanged = apply(&mut m, &then(vec![delete_op("x", "")])).unwrap();
     assert_eq!(unchanged.header.unwrap().revision, 8);

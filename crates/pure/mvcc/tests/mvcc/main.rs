@@ -9,3 +9,4 @@ mod kv_rows;
 mod model;
 mod span_hash;
 mod speed;
+mod value_order;

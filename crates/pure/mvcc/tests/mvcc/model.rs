@@ -605,9 +605,9 @@ fn run(seed: u64, steps: u32) {
                         let (_, also) = skipped.expect(&context);
                         assert_eq!(got, response, "{context}");
                         assert_eq!(changes.revision, model.current, "{context}");
-                        let kvs: Vec<_> = changes.events.iter().map(|e| e.kv.clone()).collect();
+                        let kvs: Vec<_> = changes.events.iter().map(|e| e.to_event().kv).collect();
                         assert_eq!(kvs, changed, "{context}");
-                        for event in &changes.events {
+                        for event in changes.events.iter().map(|it| it.to_event()) {
                             let kind = if event.kv.version == 0 {
                                 EventKind::Delete
                             } else {
@@ -672,7 +672,8 @@ fn run(seed: u64, steps: u32) {
                             assert!(from < model.compacted, "{context}");
                         }
                         Ok(history) => {
-                            let got: Vec<_> = history.events.into_iter().map(|e| e.kv).collect();
+                            let got: Vec<_> =
+                                history.events.iter().map(|e| e.to_event().kv).collect();
                             assert_eq!(got, expected, "{context}: history from {from}");
                             check_history_of_ranges(m, rng, from, &expected);
                         }
@@ -747,7 +748,7 @@ fn check_history_of_ranges(member: &Member, rng: &mut Rng, mut from: i64, all: &
             .history_of(&ranges, from, max_events, usize::MAX);
         let part = part.expect("a history");
         assert!(part.next > from);
-        got.extend(part.events.into_iter().map(|event| event.kv));
+        got.extend(part.events.iter().map(|event| event.to_event().kv));
         from = part.next;
     }
     got.retain(is_wanted);

@@ -93,11 +93,11 @@ impl World {
             }
         }
         let changes = txn.end();
-        for event in &changes.events {
+        for event in changes.events.iter() {
             self.history.push(Seen {
                 revision: changes.revision,
-                key: event.kv.key.to_vec(),
-                put: event.kind == EventKind::Put,
+                key: event.key.to_vec(),
+                put: event.kind() == EventKind::Put,
             });
         }
         self.unpublished.push(changes);
@@ -198,15 +198,15 @@ impl World {
                 } => {
                     assert_ne!(
                         selection,
-                        Selection::Indexes(Vec::new()),
+                        Selection::Spans(Box::default()),
                         "nothing is sent when all is filtered"
                     );
                     let client = clients
                         .get_mut(&watch_id)
                         .expect("no events after a cancel");
                     assert!(!client.dead);
-                    for (_, event) in batch.select(&selection) {
-                        let seen = event.kv.mod_revision;
+                    for event in batch.selected_events(&selection) {
+                        let seen = event.revision;
                         assert!(seen <= revision, "the header is not older than the events");
                         assert!(
                             seen > client.promised,
@@ -215,8 +215,8 @@ impl World {
                         );
                         client.seen.push(Seen {
                             revision: seen,
-                            key: event.kv.key.to_vec(),
-                            put: event.kind == EventKind::Put,
+                            key: event.key.to_vec(),
+                            put: event.kind() == EventKind::Put,
                         });
                     }
                     client.promised = client.promised.max(revision);

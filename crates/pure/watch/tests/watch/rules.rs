@@ -1,6 +1,6 @@
 //! Tests the rules in the contract's section on watches, with the registry alone.
 
-use ferrite_mvcc::{Changes, Event, EventKind};
+use ferrite_mvcc::{Changes, Event, EventKind, Events};
 use ferrite_proto::mvccpb::KeyValue;
 use ferrite_watch::{
     Allowance, CreateError, Delivery, Filters, Limits, Registry, StreamId, WatcherRequest, Work,
@@ -47,8 +47,8 @@ fn told(registry: &mut Registry, stream: StreamId) -> Vec<String> {
                 ..
             } => {
                 let keys: Vec<String> = batch
-                    .select(selection)
-                    .map(|(_, event)| String::from_utf8_lossy(&event.kv.key).into_owned())
+                    .selected_events(selection)
+                    .map(|event| String::from_utf8_lossy(event.key).into_owned())
                     .collect();
                 format!("{watch_id}@{revision}:{}", keys.join(","))
             }
@@ -322,7 +322,7 @@ fn a_watcher_with_a_full_queue_reads_history_and_starves_no_other() {
         panic!("history's turn");
     };
     assert_eq!(plan.from(), 8);
-    let slice = plan.into_page(vec![event("slow", 8), event("busy", 9)], 10);
+    let slice = plan.into_page(Events::from_iter([event("slow", 8), event("busy", 9)]), 10);
     let deliveries = registry.deliver_history(slice);
     assert_eq!(deliveries.len(), 1);
     publish(&mut registry, 10, &["slow"]);
@@ -331,9 +331,36 @@ fn a_watcher_with_a_full_queue_reads_history_and_starves_no_other() {
 
 /// Publishes a revision with a small key `own` and 100 kB in another key.
 fn publish_large(registry: &mut Registry, revision: i64, own: &str) {
-    let mut events = vec![event(own, revision), event("other", revision)];
+    let mut events = [event(own, revision), event("other", revision)];
     events[1].kv.value = vec![0; 100_000].into();
+    let events = Events::from_iter(events);
     registry.publish(Changes { revision, events });
+}
+
+#[test]
+fn the_memory_of_a_watcher_does_not_grow_with_the_keys_of_a_revision() {
+    let keys = Vec::from_iter((0..5_000).map(|n| format!("{n:04}")));
+    let queued_bytes = |watchers: usize| {
+        let mut registry = Registry::new(Limits::default(), 5);
+        let stream = registry.open();
+        for key in &keys[1..=watchers] {
+            let from_key = WatcherRequest {
+                range_end: vec![0],
+                ..create(key, 0)
+            };
+            registry.create(stream, &from_key, 5).unwrap();
+        }
+        publish(
+            &mut registry,
+            6,
+            &Vec::from_iter(keys.iter().map(String::as_str)),
+        );
+        let stats = registry.stats();
+        let events = (1..=watchers).map(|first| keys.len() - first);
+        assert_eq!(stats.pending_events, events.sum::<usize>());
+        stats.pending_bytes
+    };
+    assert!(queued_bytes(101) - queued_bytes(1) < 100 * 200);
 }
 
 #[test]
@@ -412,7 +439,7 @@ fn after_a_snapshot_all_but_future_watchers_read_history() {
     };
     // Reading starts after the last published revision, whether its events matched or not.
     assert_eq!(plan.from(), 8);
-    let slice = plan.into_page(Vec::new(), 21);
+    let slice = plan.into_page(Events::default(), 21);
     assert!(registry.deliver_history(slice).is_empty());
     assert_eq!(registry.stats().unsynced, 0);
     publish(&mut registry, 21, &["k"]);
@@ -478,7 +505,7 @@ fn new_watchers_of_old_history_do_not_hold_up_earlier_ones() {
             panic!("behind");
         };
         let next = (plan.from() + 10).min(101);
-        registry.deliver_history(plan.into_page(Vec::new(), next));
+        registry.deliver_history(plan.into_page(Events::default(), next));
         registry.create(stream, &create("new", 1), 100).unwrap();
     }
     let lags = registry.lags(stream);
@@ -495,7 +522,7 @@ fn a_busy_watcher_that_stays_behind_holds_up_a_new_one_for_one_scan() {
             panic!("behind");
         };
         let from = plan.from();
-        registry.deliver_history(plan.into_page(Vec::new(), from + 1));
+        registry.deliver_history(plan.into_page(Events::default(), from + 1));
         publish(&mut registry, revision, &["busy"]);
         registry
             .create(stream, &create("quiet", 2), revision)

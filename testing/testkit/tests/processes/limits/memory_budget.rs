@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use ferrite_client::ferritepb::LoadRequest;
-use ferrite_testkit::{Builder, Cluster, calls, pb, requests, wait_until};
+use ferrite_proto::v3lockpb::{LockRequest, UnlockRequest};
+use ferrite_testkit::{Builder, Cluster, WAIT_TIMEOUT, calls, pb, requests, wait_until};
 use pb::request_op::Request;
 use prost::Message as _;
 
+use super::fairness::patient;
 use super::slow_readers::{Reader, TXN, WATCH, all_keys, fill, metric, put_of, watch};
 use crate::beside_others;
 use crate::support::wire::{self, HEADERS, WINDOW_UPDATE, Wire};
@@ -101,6 +103,95 @@ async fn a_transaction_with_many_long_ranges_holds_one_list_at_most() {
         reader.read(1_000_000).await;
     }
     assert_within_limit(&cluster);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deletion_of_many_watched_keys_and_its_replay_stay_within_the_limit() {
+    const KEYS: usize = 200_000;
+    let _turn = beside_others().await;
+    let cluster = limited().start().await;
+    let (member, client) = (cluster.member(0), patient(&cluster, 0));
+    let revision = fill(&client, KEYS, 1).await;
+    let watchers = (1..=200).map(|n| watch(&format!("k{n:05}"), "l", 0, false));
+    let mut watchers = Reader::open(member, WATCH, &Vec::from_iter(watchers)).await;
+    watchers.allow(64 << 10).await;
+    wait_until("the watchers exist", async || {
+        metric(member, "etcd_debugging_mvcc_watcher_total").await == 200.0
+    })
+    .await;
+    let deleted = client
+        .kv()
+        .delete_range(requests::delete_range("k", "l"))
+        .await;
+    assert_eq!(deleted.expect("a deletion").get_ref().deleted, KEYS as i64);
+    assert_within_limit(&cluster);
+
+    member.kill9();
+    member.start();
+    member.ready(WAIT_TIMEOUT).await;
+    let client = patient(&cluster, 0);
+    // This waits for the commit of the deletion.
+    let compacted = client
+        .kv()
+        .compact(requests::physical_compaction(revision))
+        .await;
+    compacted.expect("a compaction");
+    assert_eq!(calls::range(&client, all_keys()).await.count, 0);
+    assert_within_limit(&cluster);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_with_more_operations_than_fit_is_refused_before_it_is_decoded() {
+    let _turn = beside_others().await;
+    let cluster = limited().start().await;
+    let client = patient(&cluster, 0);
+    let empty = requests::txn_of_ops(vec![pb::RequestOp::default(); 1_000_000]);
+    let refusal = client.kv().txn(empty).await.expect_err("too many");
+    let too_many = "etcdserver: too many operations in txn request";
+    assert_eq!(refusal.message(), too_many);
+
+    let nested = |count, operation| requests::txn(vec![operation; count]);
+    let reads = nested(40, Request::RequestRange(requests::get("k")));
+    let reads = Request::RequestTxn(nested(40, Request::RequestTxn(reads)));
+    let refusal = client.kv().txn(nested(12, reads.clone())).await;
+    let refusal = refusal.expect_err("more than 18,432 operations");
+    assert_eq!(refusal.message(), "etcdserver: request is too large");
+    let response = calls::txn(&client, nested(11, reads)).await;
+    assert_eq!(response.responses.len(), 11);
+    assert_within_limit(&cluster);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_waiters_for_a_lock_leave_room_for_its_release() {
+    /// They take 24 KiB each, and half of the share of requests.
+    const WAITERS_MAX: usize = 192;
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().extra_args(&["--memory-limit-bytes=33554432"]);
+    let cluster = builder.start().await;
+    let client = patient(&cluster, 0);
+    let lock = |name: &'static str| {
+        let (mut locks, name) = (client.lock(), name.into());
+        async move { locks.lock(LockRequest { name, lease: 0 }).await }
+    };
+    let key = lock("busy").await.expect("a free lock").into_inner().key;
+    let mut waiters = tokio::task::JoinSet::new();
+    for _ in 0..WAITERS_MAX {
+        waiters.spawn(lock("busy"));
+    }
+    wait_until("all of them wait", async || {
+        metric(cluster.member(0), "etcd_debugging_mvcc_watcher_total").await == WAITERS_MAX as f64
+    })
+    .await;
+    let refusal = lock("busy").await.expect_err("one too many");
+    assert_eq!(refusal.message(), "etcdserver: too many requests");
+    let queue = calls::range(&client, requests::range("busy/", "busy0")).await;
+    assert_eq!(queue.kvs.len(), 1 + WAITERS_MAX, "it has left no key");
+
+    lock("other").await.expect("a lock without a wait");
+    let released = client.lock().unlock(UnlockRequest { key }).await;
+    released.expect("a release");
+    let next = waiters.join_next().await.expect("a waiter");
+    next.expect("its task").expect("its turn");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,7 @@
 //! Permission checks that the services make before they act for a caller.
 
+use std::sync::Arc;
+
 use ferrite_apply::Response as Applied;
 use ferrite_auth::{AuthInfo, Checker, Error as AuthError, ROOT, State};
 use ferrite_membership::Version;
@@ -19,7 +21,7 @@ use ferrite_telemetry::call_record::Stage;
 use ferrite_telemetry::spans;
 
 /// Checks permissions on leases.
-pub type LeaseChecker<'a> = Checker<'a, &'a dyn Fn(i64) -> Option<Vec<Box<[u8]>>>>;
+pub type LeaseChecker<'a> = Checker<'a, &'a dyn Fn(i64) -> Option<Vec<Arc<[u8]>>>>;
 
 /// Permission to read, as checked before the read.
 #[must_use = "what was read may be given out only if users and roles are still the same"]

@@ -153,13 +153,13 @@ async fn campaign(
         lock_queue::enter(&client, &mut gone, &prefix, request.lease, value.clone()).await?;
     let candidate = &entered.contender;
     if entered.value != value {
-        let proclaimed = proclaim(&client, candidate, value);
+        let proclaimed = Box::pin(proclaim(&client, candidate, value));
         entered
             .or_leave(&client, &mut gone, &prefix, proclaimed)
             .await?;
     }
     if !entered.is_holder {
-        let waited = candidate.wait_until_first(&client, &prefix);
+        let waited = Box::pin(candidate.wait_until_first(&client, &prefix));
         let confirmed = entered
             .or_leave(&client, &mut gone, &prefix, waited)
             .await?;

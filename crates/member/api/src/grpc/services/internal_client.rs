@@ -3,6 +3,8 @@
 //! Each call goes through the public service with the client's credentials, but over no socket. All such calls start
 //! in this module. Errors keep the message of that service and get the code Unknown: in etcd, these calls go through
 //! a client library, which drops the code.
+//!
+//! The future of each call is boxed. Otherwise a contender would keep the memory of the largest one for as long as it waits.
 
 use std::time::Duration;
 
@@ -87,6 +89,11 @@ impl InternalClient {
         })
     }
 
+    /// The budget of the outer call.
+    pub fn budget(&self) -> CallBudget {
+        CallBudget::within(&self.extensions)
+    }
+
     fn request<T>(&self, message: T) -> Request<T> {
         Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
     }
@@ -103,7 +110,7 @@ impl InternalClient {
         answer: Result<PartialResponse<M>, Status>,
     ) -> Result<M, Status> {
         self.audit_result(&answer);
-        let whole = async { answer?.into_whole(self.kv.member.node.store()).await };
+        let whole = Box::pin(async { answer?.into_whole(self.kv.member.node.store()).await });
         whole.await.map_err(status::from_internal_client)
     }
 
@@ -112,7 +119,7 @@ impl InternalClient {
     /// # Errors
     /// Returns the service's error with code Unknown.
     pub async fn range(&self, range: RangeRequest) -> Result<RangeResponse, Status> {
-        let answer = self.kv.answer_range(self.request(range)).await;
+        let answer = Box::pin(self.kv.answer_range(self.request(range))).await;
         self.whole(answer).await
     }
 
@@ -124,7 +131,7 @@ impl InternalClient {
     pub async fn range_with_retry(&self, range: RangeRequest) -> Result<RangeResponse, Status> {
         let stopped = status::status(&ferrite_node::Error::Stopped);
         loop {
-            let answer = self.kv.answer_range(self.request(range.clone())).await;
+            let answer = Box::pin(self.kv.answer_range(self.request(range.clone()))).await;
             match answer {
                 Err(status)
                     if status.code() == Code::Unavailable
@@ -143,7 +150,7 @@ impl InternalClient {
     /// # Errors
     /// Returns the service's error with code Unknown.
     pub async fn txn(&self, txn: TxnRequest) -> Result<TxnResponse, Status> {
-        let answer = self.kv.answer_txn(self.request(txn)).await;
+        let answer = Box::pin(self.kv.answer_txn(self.request(txn))).await;
         self.whole(answer).await
     }
 
@@ -157,7 +164,7 @@ impl InternalClient {
         gone: &mut Disconnect,
         txn: TxnRequest,
     ) -> Result<TxnResponse, Status> {
-        let mut answer = std::pin::pin!(self.txn(txn));
+        let mut answer = Box::pin(self.txn(txn));
         if let Ok(answer) = gone.unless(async { Ok(answer.as_mut().await) }).await {
             return answer;
         }
@@ -271,7 +278,7 @@ impl Watcher {
     /// Takes events within the budget of the call, because they are held until its client reads them.
     pub fn for_client_of(self, client: &InternalClient) -> Self {
         Watcher {
-            budget: Some(CallBudget::within(&client.extensions)),
+            budget: Some(client.budget()),
             ..self
         }
     }

@@ -5,23 +5,27 @@
 
 use std::sync::Arc;
 
-use ferrite_mvcc::{Error, Event, EventValues, Page, PreviousValues, Store, field_bytes};
+use ferrite_mvcc::{
+    Error, EventKind, EventRef, EventValues, Page, PreviousValues, Store, field_bytes,
+    put_field_head,
+};
 use ferrite_node::failpoint_in_call;
 use ferrite_node::pacing::constants::WATCH_TURN_BYTES;
 use ferrite_node::state::watch_hub::{DEVICE_TIMEOUT, WatchError};
 use ferrite_proto::etcdserverpb::WatchResponse;
-use ferrite_proto::mvccpb;
+use ferrite_proto::mvccpb::event::EventType;
 use ferrite_watch::{Extent, MESSAGE_BYTES_MAX, MessageSizer};
 use prost::Message as _;
 use tonic::Status;
 
 use super::CallBudget;
-use super::pieces::{Pieces, Source, put_field_head};
+use super::pieces::{Pieces, Source};
 use super::response_stream::ResponseSender;
 use crate::grpc::own_body::{Outgoing, compress};
 use crate::grpc::request_body::{PREFIX_BYTES, put_prefix};
 use crate::grpc::status;
 use crate::grpc::unary::response_length;
+use crate::net::memory::SMALL_BYTES;
 
 /// Number of events that are measured before other calls get a turn.
 const MEASURED_PER_TURN: usize = 1024;
@@ -29,8 +33,6 @@ const MEASURED_PER_TURN: usize = 1024;
 const EVENTS_FIELD: u32 = 11;
 /// The number of the field `kv` in an event.
 const KV_FIELD: u32 = 2;
-/// The number of the field `value` in a pair. Only the lease follows it.
-const VALUE_FIELD: u32 = 5;
 /// The number of the field `prev_kv` in an event.
 const PREV_KV_FIELD: u32 = 3;
 
@@ -68,7 +70,7 @@ impl LargeEvents<'_> {
     /// Returns the status that ends the stream.
     pub async fn send<'e>(
         mut self,
-        mut events: impl Iterator<Item = &'e Event> + Clone,
+        mut events: impl Iterator<Item = EventRef<'e>> + Clone,
         responses: &mut ResponseSender<Outgoing<WatchResponse>>,
     ) -> Result<(), Status> {
         let header = self.head.header;
@@ -83,7 +85,7 @@ impl LargeEvents<'_> {
                 && let (Some(header), Some(next)) =
                     (&mut self.head.header, events.clone().nth(extent.events))
             {
-                header.revision = next.kv.mod_revision - 1;
+                header.revision = next.revision - 1;
             }
             failpoint_in_call("beforeSendWatchResponse").await;
             self.send_message(&mut events, extent, responses).await?;
@@ -94,9 +96,9 @@ impl LargeEvents<'_> {
     }
 
     /// Returns the extent of the next message, and whether it takes all events.
-    async fn measure(
+    async fn measure<'e>(
         &self,
-        events: impl Iterator<Item = &Event>,
+        events: impl Iterator<Item = EventRef<'e>>,
     ) -> Result<(Extent, bool), Status> {
         let mut sizer = match self.fragment_limit {
             Some(limit) => MessageSizer::new(limit - 1 - self.head.encoded_len(), true),
@@ -104,7 +106,7 @@ impl LargeEvents<'_> {
         };
         for (index, event) in events.enumerate() {
             let length = self.lengths(event)?.event;
-            if !sizer.add(event.kv.mod_revision, field_bytes(length)) {
+            if !sizer.add(event.revision, field_bytes(length)) {
                 return Ok((sizer.extent(), false));
             }
             if (index + 1) % MEASURED_PER_TURN == 0 {
@@ -114,9 +116,9 @@ impl LargeEvents<'_> {
         Ok((sizer.extent(), true))
     }
 
-    async fn send_message(
+    async fn send_message<'e>(
         &self,
-        events: &mut impl Iterator<Item = &Event>,
+        events: &mut impl Iterator<Item = EventRef<'e>>,
         extent: Extent,
         responses: &mut ResponseSender<Outgoing<WatchResponse>>,
     ) -> Result<(), Status> {
@@ -148,15 +150,14 @@ impl LargeEvents<'_> {
         Ok(())
     }
 
-    fn lengths(&self, event: &Event) -> Result<Lengths, Status> {
+    fn lengths(&self, event: EventRef<'_>) -> Result<Lengths, Status> {
         let stored = self.values.map_or(Ok(None), |it| it.length(event));
         let previous = (self.previous.as_ref()).map_or(Ok(None), |it| it.length(event));
         let (stored, previous) = (stored.map_err(unreadable)?, previous.map_err(unreadable)?);
-        let pair = stored.unwrap_or_else(|| event.kv.encoded_len());
+        let pair = stored.unwrap_or_else(|| event.pair_length());
         Ok(Lengths {
-            event: kind_of(event).encoded_len()
-                + field_bytes(pair)
-                + previous.map_or(0, field_bytes),
+            event: type_field(event).len() + field_bytes(pair) + previous.map_or(0, field_bytes),
+            pair,
             stored,
             previous,
         })
@@ -166,17 +167,20 @@ impl LargeEvents<'_> {
     async fn put_event<T>(
         &self,
         pieces: &mut Pieces<'_, T>,
-        event: &Event,
+        event: EventRef<'_>,
     ) -> Result<usize, Status> {
         let lengths = self.lengths(event)?;
-        put_field_head(&mut pieces.piece, EVENTS_FIELD, lengths.event);
-        kind_of(event).encode_raw(&mut pieces.piece);
-        match lengths.stored.and(self.values) {
-            Some(values) => {
-                self.put_stored(pieces, KV_FIELD, values.page(event))
-                    .await?
+        put_field_head(EVENTS_FIELD, lengths.event, &mut pieces.piece);
+        pieces.piece.extend_from_slice(type_field(event));
+        if let Some(values) = lengths.stored.and(self.values) {
+            self.put_stored(pieces, KV_FIELD, values.page(event))
+                .await?;
+        } else {
+            put_field_head(KV_FIELD, lengths.pair, &mut pieces.piece);
+            match event.stored().filter(|pair| pair.len() > SMALL_BYTES) {
+                Some(pair) => pieces.put(pair).await,
+                None => event.put_pair(&mut pieces.piece),
             }
-            None => put_pair(pieces, event.kv.clone()).await,
         }
         if let Some(values) = lengths.previous.and(self.previous.as_ref()) {
             self.put_stored(pieces, PREV_KV_FIELD, values.page(event))
@@ -204,37 +208,23 @@ impl LargeEvents<'_> {
 /// The encoded lengths of an event, in bytes.
 struct Lengths {
     event: usize,
+    pair: usize,
     /// That of its pair, if it is read from the store.
     stored: Option<usize>,
     previous: Option<usize>,
 }
 
-/// The event without its pairs.
-fn kind_of(event: &Event) -> mvccpb::Event {
-    mvccpb::Event {
-        kv: None,
-        ..event.clone().into()
+/// The encoded field `type` of an event. It is absent from a put.
+fn type_field(event: EventRef<'_>) -> &'static [u8] {
+    match event.kind() {
+        EventKind::Put => &[],
+        EventKind::Delete => &[1 << 3, EventType::Delete as u8],
     }
-}
-
-async fn put_pair<T>(pieces: &mut Pieces<'_, T>, mut pair: mvccpb::KeyValue) {
-    put_field_head(&mut pieces.piece, KV_FIELD, pair.encoded_len());
-    let value = std::mem::take(&mut pair.value);
-    let tail = mvccpb::KeyValue {
-        lease: std::mem::take(&mut pair.lease),
-        ..mvccpb::KeyValue::default()
-    };
-    pair.encode_raw(&mut pieces.piece);
-    if !value.is_empty() {
-        put_field_head(&mut pieces.piece, VALUE_FIELD, value.len());
-        pieces.put(&value).await;
-    }
-    tail.encode_raw(&mut pieces.piece);
 }
 
 #[cfg(test)]
 mod tests {
-    use ferrite_mvcc::{Backend, MemFile, NoLeases, RestoreOptions};
+    use ferrite_mvcc::{Backend, Event, Events, MemFile, NoLeases, RestoreOptions};
     use futures_util::{FutureExt as _, StreamExt as _};
 
     use super::super::response_stream::ResponseStream;
@@ -244,8 +234,8 @@ mod tests {
     fn first_turn(values: usize) -> (usize, bool) {
         let mut stream = ResponseStream::new(|mut responses| async move {
             let event = Event::new(
-                ferrite_mvcc::EventKind::Put,
-                mvccpb::KeyValue {
+                EventKind::Put,
+                ferrite_proto::mvccpb::KeyValue {
                     value: vec![0; 10_000].into(),
                     ..Default::default()
                 },
@@ -261,9 +251,8 @@ mod tests {
                 compressed: false,
                 budget: &CallBudget::default(),
             };
-            large
-                .send(std::iter::repeat_n(&event, values), &mut responses)
-                .await
+            let events = Events::from_iter(std::iter::repeat_n(event, values));
+            large.send(events.iter(), &mut responses).await
         });
         let mut sent = 0;
         loop {

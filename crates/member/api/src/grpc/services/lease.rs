@@ -27,6 +27,7 @@ use super::response_stream::{ResponseSender, ResponseStream};
 use super::{CallBudget, LocalMember, is_failure, requires_leader, traced, unexpected_response};
 use crate::grpc::credentials::Caller;
 use crate::grpc::status;
+use crate::net::memory::LARGE_BYTES;
 use ferrite_telemetry::spans::{SpanContext, number, within};
 
 /// Most renewals of one stream that are in flight; further requests stay unread. They carry 100,000 renewals a second over a round trip
@@ -299,8 +300,15 @@ impl Lease for LeaseService {
         self.member.admit(request.metadata(), false)?;
         let caller = Caller::of(&request);
         let LeaseTimeToLiveRequest { id, keys } = *request.get_ref();
+        let mut _copies = None;
         if keys {
-            CallBudget::of(&request).wait_for_turn().await;
+            let budget = CallBudget::of(&request);
+            budget.wait_for_turn().await;
+            let bytes = self.member.node.leases().memory_of_keys(id);
+            if bytes > LARGE_BYTES {
+                budget.wait_for_room_to_read(bytes).await;
+            }
+            _copies = budget.keep_for_work(bytes);
         }
         // Any authenticated user may read a lease's TTL; listing its keys needs read permission on each.
         let check = |checker: &LeaseChecker<'_>| if keys { checker.lease_keys(id) } else { Ok(()) };

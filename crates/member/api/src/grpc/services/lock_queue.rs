@@ -6,6 +6,8 @@
 //! The transaction of [`enter`] needs the rights to read the queue and to write the key. A wait can outlast the token, so waiting
 //! and leaving need none. At its turn, the contender's user must still have the right to read the key; otherwise the key is deleted.
 
+use std::pin::Pin;
+
 use bytes::Bytes;
 use ferrite_mvcc::RequestError;
 use ferrite_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -72,12 +74,16 @@ impl Contender {
     /// Waits until all older keys are gone. Returns the header of the read that has confirmed its own key, or `None` if that is gone too.
     ///
     /// # Errors
-    /// Returns the error of a failed read or watch.
+    /// Too many calls wait, or a read or a watch has failed.
     pub async fn wait_until_first(
         &self,
         client: &InternalClient,
         prefix: &Bytes,
     ) -> Result<Option<ResponseHeader>, Status> {
+        let budget = client.budget();
+        let waiter = budget.memory().map(|memory| memory.begin_wait());
+        let _waiter = (waiter.transpose())
+            .map_err(|_| status::status(&ferrite_node::Error::TooManyRequests))?;
         let may_read = client.read_check().await?;
         let client = &client.authorized();
         wait_for_turn(client, prefix, self.revision).await?;
@@ -124,6 +130,8 @@ impl Entered {
     /// Runs `work` until the call ends. Unless it succeeds, leaves the queue: the key would take its turn later. A key that
     /// another call may use stays if it is first, unless the lease does not exist.
     ///
+    /// `work` is boxed, because each future that passes it on would hold another copy.
+    ///
     /// # Errors
     /// Returns the error of `work`, or code Canceled.
     pub async fn or_leave<T>(
@@ -131,7 +139,7 @@ impl Entered {
         client: &InternalClient,
         gone: &mut Disconnect,
         prefix: &Bytes,
-        work: impl Future<Output = Result<T, Status>>,
+        work: Pin<Box<impl Future<Output = Result<T, Status>>>>,
     ) -> Result<T, Status> {
         let done = gone.unless(work).await;
         if let Err(error) = &done {
@@ -143,7 +151,7 @@ impl Entered {
                 false => self.contender.deletion_unless_first(prefix),
             };
             // If this fails, the key is deleted when its lease expires.
-            let _left = client.authorized().txn(deletion).await;
+            let _left = Box::pin(client.authorized().txn(deletion)).await;
         }
         done
     }
@@ -160,7 +168,7 @@ pub async fn enter(
     lease: i64,
     value: Bytes,
 ) -> Result<Entered, Status> {
-    let lease = gone.unless(client.session_lease(lease)).await?;
+    let lease = gone.unless(Box::pin(client.session_lease(lease))).await?;
     let key = key(prefix, lease);
     let holder = RequestOp {
         request: Some(Op::RequestRange(holder(prefix))),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ferrite_mvcc::kv::Deferred;
-use ferrite_mvcc::{Pairs, RequestError, Store};
+use ferrite_mvcc::{Pairs, RequestError, Store, put_field_head};
 use ferrite_proto::etcdserverpb::response_op::Response as Operation;
 use ferrite_proto::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse, TxnResponse};
 use http_body::Frame;
@@ -16,13 +16,14 @@ use prost::Message;
 use tonic::body::Body;
 use tonic::{Response, Status};
 
-use super::pieces::{Pieces, Source, put_field_head};
+use super::pieces::{Pieces, Source};
 use super::response_stream::ResponseStream;
 use super::{CallBudget, long_reads};
 use crate::grpc::own_body::{OwnBody, trailers};
 use crate::grpc::request_body::put_prefix;
 use crate::grpc::status;
 use crate::grpc::unary::response_length;
+use crate::net::memory::SMALL_BYTES;
 
 /// Maximum size in bytes of a compressed response. Compressing more would block all other calls on the thread.
 const COMPRESSED_MAX: usize = 1 << 20;
@@ -50,7 +51,7 @@ fn length_of(segments: &[Segment]) -> usize {
 /// Wraps a message into the field with this number.
 fn nested(number: u32, mut message: Vec<Segment>) -> Vec<Segment> {
     let mut head = Vec::new();
-    put_field_head(&mut head, number, length_of(&message));
+    put_field_head(number, length_of(&message), &mut head);
     message.insert(0, Segment::Encoded(head));
     message
 }
@@ -108,7 +109,13 @@ impl Segmented for TxnResponse {
                 Some(Operation::ResponseTxn(txn)) => nested(4, txn.into_segments(deferred)),
                 None => Vec::new(),
             };
-            segments.extend(nested(3, operation));
+            for segment in nested(3, operation) {
+                // A segment takes much more memory than the fields of a small response.
+                match (segments.last_mut(), segment) {
+                    (Some(Segment::Encoded(last)), Segment::Encoded(bytes)) => last.extend(bytes),
+                    (_, segment) => segments.push(segment),
+                }
+            }
         }
         segments
     }
@@ -237,7 +244,7 @@ impl<M: Segmented> PartialResponse<M> {
     }
 }
 
-/// Sends the message in pieces that have at most one page of pairs each. It waits for the call's turn before each page.
+/// Sends the message in pieces that have about one page of pairs each. It waits for the call's turn before each piece.
 ///
 /// A message that fails must stay incomplete. jetcd takes a whole message for a success, whatever status follows it.
 async fn send<T>(
@@ -256,15 +263,21 @@ async fn send<T>(
             Segment::Pairs(number, pairs) => (number, pairs),
         };
         // The last piece of the previous range must be counted while this one waits for its list.
-        if has_page && pairs.count() > 0 {
+        if has_page && pairs.sort_memory().is_some() {
             pieces.flush().await;
         }
+        // The short ranges of a transaction share a piece and a turn.
+        let mut shares_turn = has_page
+            && (1..SMALL_BYTES).contains(&pieces.piece.len())
+            && pairs.bytes() < SMALL_BYTES;
         let (mut pairs, _list) = long_reads::sort(store, pairs, budget).await?;
         while pairs.count() > 0 {
-            if std::mem::replace(&mut has_page, true) {
-                pieces.flush().await;
+            if !std::mem::take(&mut shares_turn) {
+                if std::mem::replace(&mut has_page, true) {
+                    pieces.flush().await;
+                }
+                budget.wait_for_turn().await;
             }
-            budget.wait_for_turn().await;
             let page = pairs
                 .next_page(store, budget.piece_bytes())
                 .map_err(unreadable)?;

@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use ferrite_mvcc::{Error, Page, Store};
 use ferrite_node::channel::device_reads;
 use ferrite_node::state::watch_hub::WatchError;
-use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::Status;
 
 use super::CallBudget;
@@ -96,25 +94,30 @@ impl<'a, T> Pieces<'a, T> {
         let source = Arc::new((Arc::clone(from.store), page));
         let (mut sent, mut has_room) = (0, self.sender.is_none());
         loop {
-            let start = self.piece.len();
             let (shared, budget) = (Arc::clone(&source), self.budget);
             let reserve = || match has_room || budget.has_spare_room() {
                 true => budget.keep_for_work(source.1.stored_bytes()),
                 false => budget.keep_for_work(SMALL_BYTES),
             };
-            let pairs =
-                device_reads::read_within(from.timeout, move || shared.1.read(&shared.0), reserve)
-                    .await;
+            let pairs = device_reads::read_within(
+                from.timeout,
+                move || shared.1.read(&shared.0, number),
+                reserve,
+            )
+            .await;
             let pairs = pairs.ok_or_else(|| status::watch_ended(&WatchError::DiskStalled))?;
-            put_pairs(&mut self.piece, number, pairs.map_err(from.unreadable)?);
-            let length = self.piece.len() - start;
+            let pairs = pairs.map_err(from.unreadable)?;
+            let length = pairs.len();
             let taken = match length - sent {
                 rest if rest <= LARGE_BYTES || has_room || self.budget.has_spare_room() => rest,
                 _ if self.budget.takes_whole_values() => 0,
                 rest => (length / READS_MAX).clamp(SMALL_BYTES, rest),
             };
-            if taken < length {
-                self.piece = [&self.piece[..start], &self.piece[start + sent..][..taken]].concat();
+            if taken == length {
+                self.append(pairs).await;
+            } else {
+                self.piece.extend_from_slice(&pairs[sent..][..taken]);
+                drop(pairs);
             }
             sent += taken;
             if sent == length {
@@ -128,28 +131,16 @@ impl<'a, T> Pieces<'a, T> {
             }
         }
     }
-}
 
-/// Encodes what precedes a nested message of this length in the field with this number.
-pub(super) fn put_field_head(out: &mut Vec<u8>, number: u32, length: usize) {
-    encode_key(number, WireType::LengthDelimited, out);
-    encode_varint(length as u64, out);
-}
-
-fn put_pairs(out: &mut Vec<u8>, number: u32, pairs: Vec<Bytes>) {
-    /// Most bytes for a field's number and length.
-    const HEAD_MAX: usize = 6;
-    /// Room for the fields after the pairs, so that they do not double the buffer.
-    const TAIL_MAX: usize = 16;
-    out.reserve(
-        pairs
-            .iter()
-            .map(|pair| HEAD_MAX + pair.len())
-            .sum::<usize>()
-            + TAIL_MAX,
-    );
-    for pair in pairs {
-        put_field_head(out, number, pair.len());
-        out.extend_from_slice(&pair);
+    /// Appends encoded fields. Large ones become a piece of their own, which saves their copy.
+    async fn append(&mut self, fields: Vec<u8>) {
+        if fields.len() > LARGE_BYTES {
+            let _unsent = self.budget.keep(fields.len());
+            self.flush().await;
+        }
+        match self.piece.is_empty() && self.piece.capacity() < fields.len() {
+            true => self.piece = fields,
+            false => self.piece.extend(fields),
+        }
     }
 }

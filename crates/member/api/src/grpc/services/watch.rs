@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_http2::next_turn;
+use ferrite_mvcc::EventRef;
 use ferrite_node::channel::device_reads;
 use ferrite_node::failpoint_in_call;
 use ferrite_node::state::watch_hub::WatchStream;
@@ -323,7 +324,7 @@ impl WatchService {
                 call.budget.wait_for_room().await;
                 // No limit for messages is as low as a piece, so these events need no fragments.
                 let piece_bytes = call.budget.piece_bytes();
-                let find = |event: &_| stream.previous(event);
+                let find = |event: EventRef<'_>| stream.previous(event);
                 let values = detached.values_of(batch);
                 let small = match prev_kv {
                     _ if values.is_some() || batch.bytes(selection) > piece_bytes => Some(Ok(None)),
@@ -358,7 +359,7 @@ impl WatchService {
                         compressed: call.compressed,
                         budget: &call.budget,
                     };
-                    let count = self.count(events.clone().count());
+                    let count = self.count(batch.count(selection));
                     return large.send(events, responses).await.map(|()| count);
                 }
             }

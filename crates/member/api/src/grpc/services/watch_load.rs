@@ -99,17 +99,17 @@ pub fn count_events(record: &CallRecord, deliveries: &[Delivery]) {
             return None;
         };
         let first = batch.selected_events(selection).next()?;
-        Some((&first.kv.key, batch.bytes(selection) as u64))
+        Some((first, batch.bytes(selection) as u64))
     });
     let mut sizes = sizes.peekable();
-    while let Some((key, mut bytes)) = sizes.next() {
-        while let Some((_, more)) = sizes.next_if(|(next, _)| *next == key) {
+    while let Some((first, mut bytes)) = sizes.next() {
+        while let Some((_, more)) = sizes.next_if(|(next, _)| next.key == first.key) {
             bytes += more;
         }
         let load = Load {
             bytes_out: bytes,
             ..Load::default()
         };
-        record.count_for(key, Rows::Events, &load, now);
+        record.count_for(first.key, Rows::Events, &load, now);
     }
 }

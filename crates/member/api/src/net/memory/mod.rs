@@ -20,7 +20,7 @@ use ferrite_node::pacing::constants::{STALL_CHECK_INTERVAL, STALL_TIME, STALL_TI
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-pub use self::requests::{CALL_BYTES, Exhausted};
+pub use self::requests::{CALL_BYTES, ELEMENT_BYTES, Exhausted, WAITER_BYTES};
 pub use self::reservation::Reservation;
 pub use self::responses::{LARGE_BYTES, Need, SMALL_BYTES};
 use crate::net::bulk_turns::BulkTurns;
@@ -38,6 +38,8 @@ pub struct ClientMemory {
     usage: Arc<Usage>,
     /// Bytes of the large requests that arrive slowly.
     slow_requests: AtomicUsize,
+    /// Number of calls that wait for a lock or in an election.
+    waiters: AtomicUsize,
     /// The part of the responses that is in small pieces. Each connection may always have one.
     pieces: AtomicUsize,
     /// Wakes the calls that wait for room for something large.
@@ -116,6 +118,7 @@ impl ClientMemory {
             requests_max: budget.bytes(Share::Requests),
             usage,
             slow_requests: AtomicUsize::new(0),
+            waiters: AtomicUsize::new(0),
             pieces: AtomicUsize::new(0),
             large_room: Notify::new(),
             is_wanted: AtomicBool::new(false),

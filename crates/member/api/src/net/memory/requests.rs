@@ -14,6 +14,10 @@ use super::{CallMemory, ClientMemory, ConnectionMemory, LARGE_BYTES, Reservation
 
 /// Memory of a call besides its messages: the state of its stream, its headers and its futures.
 pub const CALL_BYTES: usize = 6 << 10;
+/// Memory of a comparison or an operation of a transaction: its decoded copies, its change and its response.
+pub const ELEMENT_BYTES: usize = 1 << 10;
+/// Memory of a call that waits for a lock or in an election.
+pub const WAITER_BYTES: usize = 24 << 10;
 /// A connection that holds more than this part of the share is refused first.
 const HEAVY_DIVISOR: usize = 32;
 
@@ -68,6 +72,15 @@ impl Drop for Arrival<'_> {
     }
 }
 
+/// The place of a call among those that wait for a lock or in an election.
+pub struct Waiter<'a>(&'a ClientMemory);
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.0.waiters.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 impl ClientMemory {
     /// Slow requests may take half of the share.
     fn has_slow_room(&self, bytes: usize) -> bool {
@@ -114,6 +127,19 @@ impl CallMemory {
         let held = self.connection.requests.load(Ordering::Relaxed);
         match held + bytes <= LARGE_BYTES || all.usage.requests.get() < all.requests_max / 4 {
             true => Ok(self.count_request(bytes)),
+            false => Err(Exhausted),
+        }
+    }
+
+    /// Lets the call wait for another client. Such calls may take half of the share, so that the requests that end their wait find room.
+    ///
+    /// # Errors
+    /// [`Exhausted`].
+    pub fn begin_wait(&self) -> Result<Waiter<'_>, Exhausted> {
+        let all = &*self.connection.all;
+        let (others, waiter) = (all.waiters.fetch_add(1, Ordering::Relaxed), Waiter(all));
+        match others * WAITER_BYTES < all.requests_max / 2 {
+            true => Ok(waiter),
             false => Err(Exhausted),
         }
     }

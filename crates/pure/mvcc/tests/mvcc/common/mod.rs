@@ -24,8 +24,8 @@ impl LeaseAttachments for TestLeases {
             assert_eq!(before.unwrap_or(id), id, "attached to two leases");
         }
     }
-    fn detach(&mut self, id: i64, key: &[u8]) {
-        assert_eq!(self.attached.remove(key).unwrap_or(id), id);
+    fn detach(&mut self, id: i64, key: Arc<[u8]>) {
+        assert_eq!(self.attached.remove(&key[..]).unwrap_or(id), id);
     }
 }
 
