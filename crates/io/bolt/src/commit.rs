@@ -12,7 +12,7 @@ use crate::page::{Kind, LOST_VALUE, Page};
 use crate::page_file::read_bytes;
 use crate::rebuild::Rebuild;
 use crate::shared::Inner;
-use crate::write::WriteTx;
+use crate::write::{WriteTx, Written};
 use crate::write_out::{CommitStats, write_out, write_tree_pages};
 use ferrite_injected_bugs::injected_bug;
 use std::sync::Arc;
@@ -21,32 +21,13 @@ use std::time::Instant;
 /// Minimum number of unused pages at the end of the file before it is truncated. Fewer are kept for growth.
 const CUT_PAGES_MIN: u64 = 16;
 
-/// What a transaction has written before its commit.
-#[derive(Default)]
-pub(crate) struct Written {
-    runs: Vec<Run>,
-    checksums: Vec<(u64, u32)>,
-    stats: CommitStats,
-}
-
-impl Written {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.runs.is_empty()
-    }
-}
-
 impl WriteTx {
     /// Writes the pages of the changes so far, so that these take no more memory. Only the commit makes them durable and visible.
-    ///
-    /// Does nothing while a leaf has a substitute, because a new page with a lost value could not be read back.
     ///
     /// # Errors
     /// As for [`WriteTx::commit`]. The transaction must then be dropped.
     pub fn write_pages(&mut self) -> Result<(), Error> {
         let (started, inner) = (Instant::now(), self.pin.inner.clone());
-        if !inner.damage.lock().substitutes.is_empty() {
-            return Ok(());
-        }
         let (rebuild, meta) = self.rebuild()?;
         let Rebuild {
             mut pages,
@@ -55,10 +36,8 @@ impl WriteTx {
             merges,
             ..
         } = rebuild;
-        if let Some((id, _)) = pages.iter().find(|(_, page)| page.has_lost_values()) {
-            // The substitute has come meanwhile. The next attempt sees it in time.
-            return Err(Error::damage(*id, LOST_VALUE));
-        }
+        let unsound = pages.iter().filter(|(_, page)| page.has_lost_values());
+        self.pin.unsound.extend(unsound.cloned());
         pages.sort_unstable_by_key(|p| p.0);
         let Written {
             runs,
@@ -175,7 +154,11 @@ impl WriteTx {
         write_out(&inner, &pages, extra, &meta, slot, &mut stats)
             .inspect_err(|error| fail(&inner, error))?;
 
-        keep_lost_values(&inner, &pages, checksums.as_deref(), txid);
+        let mut unsound = Vec::from_iter(std::mem::take(&mut self.pin.unsound));
+        unsound.retain(|(id, page)| freed.binary_search(&(*id, page.span())).is_err());
+        for pages in [&unsound, &pages] {
+            keep_lost_values(&inner, pages, checksums.as_deref(), txid);
+        }
         update_cache(&inner, pages, freed.iter().copied().chain(freelist_page));
         publish(&inner, &old, (meta, checksums), slot, [freed, written]);
         Ok(stats)

@@ -64,6 +64,8 @@ pub(crate) struct Pin {
     pub meta: Meta,
     pub checksums: Option<Arc<Checksums>>,
     registered: bool,
+    /// The leaves with lost values that the write transaction has written. They would fail their verification.
+    pub unsound: BTreeMap<u64, Arc<Page>>,
 }
 
 impl Pin {
@@ -84,6 +86,7 @@ impl Pin {
             meta,
             checksums: state.checksums.clone(),
             registered: true,
+            unsound: BTreeMap::new(),
         })
     }
 
@@ -95,6 +98,7 @@ impl Pin {
             meta: state.meta,
             checksums: state.checksums.clone(),
             registered: false,
+            unsound: BTreeMap::new(),
         }
     }
 
@@ -141,7 +145,7 @@ impl Pin {
 
     fn cached(&self, id: u64, caches_leaf: bool) -> Result<Arc<Page>, Error> {
         let cache = &self.inner.cache;
-        if let Some(page) = cache.get(id) {
+        if let Some(page) = cache.get(id).or_else(|| self.unsound.get(&id).cloned()) {
             return Ok(page);
         }
         let page = match self.load(id) {

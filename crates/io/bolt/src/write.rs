@@ -1,6 +1,5 @@
 //! The write transaction: collects changes in memory. A transaction dropped without a commit has no effect.
 
-use crate::commit::Written;
 use crate::cursor::{Cursor, Direction};
 use crate::error::Error;
 use crate::format::{BUCKET_HEADER, MAX_KEY_BYTES, MAX_VALUE_BYTES, Meta};
@@ -10,6 +9,7 @@ use crate::read::Visit;
 use crate::rebuild::{Action, NewRoot, Rebuild, TreeOp};
 use crate::shared::{Inner, Pin};
 use crate::tree::{Found, Root, find, parse_bucket};
+use crate::write_out::CommitStats;
 use bytes::{Bytes, BytesMut};
 use ferrite_injected_bugs::injected_bug;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,6 +51,14 @@ impl BucketState {
             fill: FILL_DEFAULT,
         }
     }
+}
+
+/// What a transaction has written before its commit.
+#[derive(Default)]
+pub(crate) struct Written {
+    pub runs: Vec<Run>,
+    pub checksums: Vec<(u64, u32)>,
+    pub stats: CommitStats,
 }
 
 /// The write transaction of a database. There is only one at a time. Dropping it discards all changes.
@@ -554,7 +562,7 @@ impl WriteTx {
                     _ => true,
                 })
         }
-        changed(&self.root) || !self.written.is_empty()
+        changed(&self.root) || !self.written.runs.is_empty()
     }
 
     /// Encodes the changes in memory into new pages. Returns these, and the meta record of a commit with them.

@@ -94,7 +94,7 @@ fn deep_request(data: Bytes) -> Option<InternalRaftRequest> {
 }
 
 fn deep_txn(data: Bytes, levels: usize) -> Option<TxnRequest> {
-    let (level, below) = (Level::decode(data).ok()?, levels.checked_sub(1)?);
+    let (below, level) = (levels.checked_sub(1)?, Level::decode(data).ok()?);
     let operation = |data: Bytes| match Nested::decode(data.clone()).ok()?.txn {
         Some(txn) => Some(RequestOp {
             request: Some(Request::RequestTxn(deep_txn(txn, below)?)),

@@ -200,15 +200,23 @@ impl Events {
         }
     }
 
-    /// Appends the event that a record of the key bucket stands for.
+    /// Appends the event that a record of the key bucket stands for, if its key `is_wanted`. `own` returns the same bytes as `stored`.
     ///
     /// # Errors
     /// The record is invalid.
-    pub(crate) fn push_record(&mut self, at: BucketKey, stored: Bytes) -> Result<(), Error> {
+    pub(crate) fn push_record(
+        &mut self,
+        (at, stored): (BucketKey, &[u8]),
+        is_wanted: impl FnOnce(&[u8]) -> bool,
+        own: impl FnOnce() -> Bytes,
+    ) -> Result<(), Error> {
         let Revision { main, sub } = at.revision;
-        let fields = IndexedFields::decode(&stored).map_err(|error| {
+        let fields = IndexedFields::decode(stored).map_err(|error| {
             Error::Damaged(format!("revision {main}.{sub} holds no key-value: {error}"))
         })?;
+        if !is_wanted(fields.key) {
+            return Ok(());
+        }
         if at.tombstone {
             self.push_deletion(fields.key.into(), main);
             return Ok(());
@@ -222,7 +230,7 @@ impl Events {
             key: place(fields.key),
             value: place(fields.value),
             numbers: [fields.create_revision, main, fields.version, fields.lease],
-            stored,
+            stored: own(),
             replaces: None,
         });
         Ok(())

@@ -8,7 +8,7 @@ use ferrite_proto::mvccpb::KeyValue;
 
 use crate::error::Error;
 use crate::events::{Event, EventKind, Events};
-use crate::key_range::KeyRange;
+use crate::key_range::{KeyRange, KeyRanges};
 use crate::range::decode;
 use crate::records::{Records, adjacent_places};
 use crate::schema::{Bucket, BucketKey, Revision};
@@ -29,6 +29,9 @@ pub struct History {
 
 /// Most keys and versions that one search of the index visits. The search holds the lock of the index, so the writer waits for it.
 const VISITS_MAX: usize = 4 * SLICE_KEYS;
+
+/// Memory of an event besides its stored pair.
+const EVENT_BYTES: usize = 160;
 
 /// Most places of the file that one part of the history reads. Each may need the disk, and a watch stream limits the time for a whole part.
 const PLACES_MAX: usize = 128;
@@ -78,7 +81,7 @@ fn find_records(
     let last = (1..)
         .zip(records.array_windows())
         .find(|(count, [last, following])| {
-            bytes += last.stored_bytes() + size_of::<Event>();
+            bytes += last.stored_bytes() + EVENT_BYTES;
             places += usize::from(following.main - last.main > PLACE_REVISIONS);
             following.main != last.main
                 && (*count >= max_events || bytes >= bytes_max || places > PLACES_MAX)
@@ -91,7 +94,7 @@ fn find_records(
 }
 
 impl Store {
-    /// Like [`Store::history`], but may omit the events of keys outside `ranges`. Each range is a key and a `range_end`, as in
+    /// Like [`Store::history`], but omits the events of keys outside `ranges`. Each range is a key and a `range_end`, as in
     /// a request.
     ///
     /// The index knows the revisions of each key, so the time for a few keys does not depend on the changes of other keys.
@@ -111,7 +114,8 @@ impl Store {
         let found = is_indexed.then(|| find_records(&state, ranges, from, (max_events, bytes_max)));
         let Some((versions, next)) = found.flatten() else {
             drop(state);
-            return self.history(from, max_events, bytes_max);
+            let wanted = KeyRanges::of(ranges);
+            return self.scan_history(from, (max_events, bytes_max), |key| wanted.contain(key));
         };
         let (places, length) = adjacent_places(versions.iter());
         let records = Records::new(&self.backend, versions.iter().zip(places.iter().cloned()));
@@ -120,7 +124,8 @@ impl Store {
         records.read_into(&mut stored)?;
         let (stored, mut events) = (Bytes::from(stored), Events::default());
         for (version, place) in versions.iter().zip(places) {
-            events.push_record(version.key(), stored.slice(place))?;
+            let record = (version.key(), &stored[place.clone()]);
+            events.push_record(record, |_| true, || stored.slice(place))?;
         }
         Ok(History { events, next })
     }
@@ -137,7 +142,16 @@ impl Store {
         max_events: usize,
         bytes_max: usize,
     ) -> Result<History, Error> {
-        let mut from = from;
+        self.scan_history(from, (max_events, bytes_max), |_| true)
+    }
+
+    /// Reads all records in order, and keeps the events of the wanted keys. The others count for the limits too, which bounds the time.
+    fn scan_history(
+        &self,
+        mut from: i64,
+        (max_events, bytes_max): (usize, usize),
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> Result<History, Error> {
         let (view, current) = {
             let state = self.state.read();
             state.check_readable(from)?;
@@ -158,15 +172,19 @@ impl Store {
         let first = Revision::new(from.max(0), 0).encode();
         let end = Revision::new(current.saturating_add(1), 0).encode();
         let (mut events, mut next, mut outcome) = (Events::default(), current + 1, Ok(()));
+        let (mut count, mut bytes, mut last) = (0, 0, None);
         view.scan(Bucket::Key, &first, Some(&end), &mut |key, value| {
             let mut add = |at: BucketKey| {
                 // A revision is never split.
-                let is_full = events.len() >= max_events || events.memory() >= bytes_max;
-                if is_full && (events.last()).is_some_and(|it| it.revision != at.revision.main) {
+                let begins_revision =
+                    (last.replace(at.revision.main)).is_some_and(|it| it != at.revision.main);
+                if begins_revision && (count >= max_events || bytes >= bytes_max) {
                     next = at.revision.main;
                     return Ok(ControlFlow::Break(()));
                 }
-                (events.push_record(at, Bytes::copy_from_slice(value))).map(ControlFlow::Continue)
+                (count, bytes) = (count + 1, bytes + value.len() + EVENT_BYTES);
+                let own = || Bytes::copy_from_slice(value);
+                (events.push_record((at, value), &is_wanted, own)).map(ControlFlow::Continue)
             };
             decode_key(key).and_then(&mut add).unwrap_or_else(|error| {
                 outcome = Err(error);

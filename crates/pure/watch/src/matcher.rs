@@ -5,6 +5,7 @@
 //! logarithm of the number of ranges plus the number of matches. Equal ranges share a node.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Included, Unbounded};
 
 use bytes::Bytes;
 
@@ -102,7 +103,29 @@ impl Matcher {
         if let Some(members) = self.keys.get(key) {
             found(members);
         }
-        stab(&self.ranges, key, found);
+        stab(&self.ranges, key, &mut |node| found(&node.members));
+    }
+
+    /// Returns the first key above `key` that other ranges may contain; `None` if all further keys are in the same ranges.
+    pub fn next_boundary<'m>(&'m self, key: &'m [u8]) -> Option<&'m [u8]> {
+        // If `key` is a single key itself, it is the result, so that no further key counts as equal.
+        let singles = self.keys.range::<[u8], _>((Included(key), Unbounded));
+        let mut first = singles.map(|(single, _)| &single[..]).next();
+        let mut lower = |to: &'m [u8]| first = Some(first.map_or(to, |first| first.min(to)));
+        stab(&self.ranges, key, &mut |node| {
+            if let End::Before(end) = &node.end {
+                lower(end);
+            }
+        });
+        let mut link = &self.ranges;
+        while let Some(node) = link {
+            link = &node.right;
+            if node.start[..] > *key {
+                lower(&node.start);
+                link = &node.left;
+            }
+        }
+        first
     }
 
     /// Whether there are no members.
@@ -203,7 +226,7 @@ fn merge(left: Link, right: Link) -> Link {
     }
 }
 
-fn stab<'m>(node: &'m Link, key: &[u8], found: &mut impl FnMut(&'m BTreeSet<u32>)) {
+fn stab<'m>(node: &'m Link, key: &[u8], found: &mut impl FnMut(&'m Node)) {
     let Some(node) = node else { return };
     if !node.furthest.is_after(key) {
         return;
@@ -211,7 +234,7 @@ fn stab<'m>(node: &'m Link, key: &[u8], found: &mut impl FnMut(&'m BTreeSet<u32>
     stab(&node.left, key, found);
     if &node.start[..] <= key {
         if node.end.is_after(key) {
-            found(&node.members);
+            found(node);
         }
         stab(&node.right, key, found);
     }
@@ -262,6 +285,9 @@ mod tests {
                 .map(|(member, _)| *member)
                 .collect();
             assert_eq!(found, expected);
+            if a < b && matcher.next_boundary(&a).is_none_or(|end| b[..] < *end) {
+                assert!(held.values().all(|it| it.contains(&a) == it.contains(&b)));
+            }
         }
         for (member, key_range) in held {
             matcher.remove(&key_range, member);

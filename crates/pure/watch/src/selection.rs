@@ -75,7 +75,18 @@ pub(crate) fn select(
     // The events of `span` have the same kind, and concern the same groups of members.
     let (mut span, mut kind) = (0..0, EventKind::Put);
     let (mut groups, mut next_groups) = (Vec::new(), Vec::new());
+    // The keys from the first one on, and before the second one, concern `groups`. It spares a deleted range its lookups.
+    let mut known: Option<(&[u8], Option<&[u8]>)> = None;
     for event in events.iter() {
+        let is_known = |(from, end): (&[u8], Option<&[u8]>)| {
+            from <= event.key && end.is_none_or(|end| event.key < end)
+        };
+        let is_deletion = event.kind() == EventKind::Delete;
+        if is_deletion && known.is_some_and(is_known) {
+            span.end += 1;
+            continue;
+        }
+        known = is_deletion.then(|| (event.key, matcher.next_boundary(event.key)));
         next_groups.clear();
         matcher.each(event.key, &mut |members| next_groups.push(members));
         let address = |members: &&BTreeSet<u32>| std::ptr::from_ref(*members);

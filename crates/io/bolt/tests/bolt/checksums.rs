@@ -117,6 +117,9 @@ fn put_again(db: &Db, keys: impl IntoIterator<Item = u8>) -> Result<(), Error> {
     let mut tx = db.begin_write()?;
     for n in keys {
         tx.put(b"bucket", &[n], &vec![n; usize::from(n) * 300])?;
+        if n % 4 == 0 {
+            tx.write_pages()?;
+        }
     }
     tx.commit()?;
     db.recheck_damage()

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::io::Read as _;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -23,7 +23,12 @@ use crate::net::memory::{CALL_BYTES, CallMemory, Exhausted, Reservation};
 pub struct Resumed<B> {
     read: VecDeque<Result<Frame<Bytes>, hyper::Error>>,
     rest: B,
+    /// The bytes after which the body ends early, if the call has only one message.
+    bytes_left: Option<usize>,
 }
+
+/// Bytes after the only message that the library gets, so that it reports them. It would decode a second message of any size first.
+const SURPLUS_BYTES_MAX: usize = 64;
 
 impl<B> Resumed<B> {
     /// Drops what was received, so that only the decoded request holds its bytes.
@@ -44,6 +49,7 @@ impl<B: HttpBody<Data = Bytes, Error = hyper::Error> + Unpin> Resumed<B> {
         Resumed {
             read: VecDeque::new(),
             rest: body,
+            bytes_left: None,
         }
     }
 
@@ -88,6 +94,7 @@ impl<B: HttpBody<Data = Bytes, Error = hyper::Error> + Unpin> Resumed<B> {
                 }
             }
         }
+        self.bytes_left = announced_length(&data).map(|it| PREFIX_BYTES + it + SURPLUS_BYTES_MAX);
         self.put_back(data);
         Ok(reservation)
     }
@@ -160,10 +167,19 @@ impl<B: HttpBody<Data = Bytes, Error = hyper::Error> + Unpin> HttpBody for Resum
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let this = self.get_mut();
-        match this.read.pop_front() {
-            Some(frame) => Poll::Ready(Some(frame)),
-            None => Pin::new(&mut this.rest).poll_frame(cx),
+        if this.bytes_left == Some(0) {
+            return Poll::Ready(None);
         }
+        let mut frame = match this.read.pop_front() {
+            Some(frame) => Some(frame),
+            None => ready!(Pin::new(&mut this.rest).poll_frame(cx)),
+        };
+        let data = frame.as_mut().and_then(|it| it.as_mut().ok()?.data_mut());
+        if let Some((data, left)) = data.zip(this.bytes_left.as_mut()) {
+            data.truncate(*left);
+            *left -= data.len();
+        }
+        Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {

@@ -191,6 +191,7 @@ impl WatchHub {
         state.streams.insert(id, Arc::clone(&signal));
         WatchStream {
             is_history_too_large: false,
+            has_waited_for_room: false,
             hub: self.clone(),
             id,
             signal,
@@ -228,6 +229,8 @@ fn wake(streams: Vec<Arc<Signal>>) {
 pub struct WatchStream {
     /// The last revision that was read found no room.
     is_history_too_large: bool,
+    /// The stream has waited for room for that revision. Other streams may have taken the room since.
+    has_waited_for_room: bool,
     hub: WatchHub,
     id: StreamId,
     signal: Arc<Signal>,
@@ -335,6 +338,7 @@ impl WatchStream {
     /// The stream must end.
     pub async fn wait_for_work(&mut self, budget: &impl StreamBudget) -> Result<Work, WatchError> {
         if std::mem::take(&mut self.is_history_too_large) {
+            self.has_waited_for_room = true;
             budget.wait_for_large_room(Origin::History).await;
         }
         loop {
@@ -361,6 +365,13 @@ impl WatchStream {
         budget: &impl StreamBudget,
     ) -> Result<Vec<Delivery>, WatchError> {
         let step = match work {
+            // All waiting streams wake together, and each would read the revision in vain.
+            Work::CatchUp(_)
+                if std::mem::take(&mut self.has_waited_for_room)
+                    && budget.allowance(Origin::History).revision_bytes < usize::MAX =>
+            {
+                Step::TooLarge(Origin::History)
+            }
             Work::CatchUp(plan) => {
                 let bytes = budget.allowance(Origin::History).bytes;
                 let (read, reserve) = (self.history_of(&plan, bytes), || budget.reserve(bytes));

@@ -52,7 +52,7 @@ pub enum Access {
     DeleteRange,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Operation {
     access: Access,
     key: Bytes,
@@ -84,6 +84,8 @@ pub struct Entry {
     /// Whether the request changes nothing. `None` if its method decides.
     is_read: Option<bool>,
     operations: Vec<Operation>,
+    /// The keys that a revocation deletes. They can be any number, and an operation for each would take much more memory.
+    deleted_keys: Vec<Arc<[u8]>>,
     /// The range of a permission. It is not an operation, so that no prefix excludes it.
     permission: Option<Operation>,
     /// Further members of the JSON object, each after a comma.
@@ -159,9 +161,19 @@ impl Entry {
     /// Replaces the keys with those that a revocation deletes.
     pub fn set_deleted_keys(&mut self, keys: Vec<Arc<[u8]>>) {
         self.operations.clear();
-        for key in keys {
-            self.access(Access::DeleteRange, &Bytes::from_owner(key), &Bytes::new());
+        if !keys.is_empty() {
+            self.is_read = Some(false);
         }
+        self.deleted_keys = keys;
+    }
+
+    fn all_operations(&self) -> impl Iterator<Item = Operation> {
+        let deletions = self.deleted_keys.iter().map(|key| Operation {
+            access: Access::DeleteRange,
+            key: Bytes::copy_from_slice(key),
+            range_end: Bytes::new(),
+        });
+        self.operations.iter().cloned().chain(deletions)
     }
 
     /// Adds a name, such as that of a role.
@@ -183,8 +195,9 @@ impl Entry {
 
     /// Shortens the description of a request that failed.
     pub(super) fn cut(&mut self) {
-        self.is_cut |= self.operations.len() > UNCHECKED_OPERATIONS_MAX;
-        self.operations.truncate(UNCHECKED_OPERATIONS_MAX);
+        self.is_cut |= self.operations.len() + self.deleted_keys.len() > UNCHECKED_OPERATIONS_MAX;
+        self.operations = Vec::from_iter(self.all_operations().take(UNCHECKED_OPERATIONS_MAX));
+        self.deleted_keys.clear();
         for operation in self.operations.iter_mut().chain(&mut self.permission) {
             for bytes in [&mut operation.key, &mut operation.range_end] {
                 self.is_cut |= bytes.len() > UNCHECKED_BYTES_MAX;
@@ -199,23 +212,25 @@ impl Entry {
 
     /// Whether the request has keys, and all of them are under these prefixes.
     pub(super) fn is_under(&self, prefixes: &[String]) -> bool {
-        let is_under = |op: &Operation| prefixes.iter().any(|it| op.is_under(it.as_bytes()));
-        !self.operations.is_empty() && self.operations.iter().all(is_under)
+        let is_under = |op: Operation| prefixes.iter().any(|it| op.is_under(it.as_bytes()));
+        let mut operations = self.all_operations().peekable();
+        operations.peek().is_some() && operations.all(is_under)
     }
 
     /// Appends the members of the JSON object, each after a comma.
     pub(super) fn write(&self, method: &str, line: &mut String) {
         match (&self.operations[..], method) {
-            ([], _) => {}
+            ([], _) if self.deleted_keys.is_empty() => {}
             ([only], "Put" | "DeleteRange" | "Range" | "RangeStream" | "Watch") => {
                 line.extend([",", &only.json_members()]);
             }
-            (all, _) => {
-                let object = |op: &Operation| {
-                    format!("{{\"op\":\"{:?}\",{}}}", op.access, op.json_members())
-                };
-                let objects: Vec<String> = all.iter().map(object).collect();
-                line.extend([",\"ops\":[", &objects.join(","), "]"]);
+            _ => {
+                for (position, op) in self.all_operations().enumerate() {
+                    line.push_str(if position == 0 { ",\"ops\":[" } else { "," });
+                    let _infallible =
+                        write!(line, "{{\"op\":\"{:?}\",{}}}", op.access, op.json_members());
+                }
+                line.push(']');
             }
         }
         line.push_str(&self.members);

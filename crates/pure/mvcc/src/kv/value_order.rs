@@ -32,8 +32,13 @@ impl<F: Fn(Ordering) -> Ordering> ValueOrder<'_, F> {
     /// Sorts the entries by their values, and those with equal values by their keys.
     pub(super) fn sort(&self, entries: &mut [Entry]) -> Result<(), Error> {
         let width = (RUN_BYTES / entries.len().max(1)).max(BEGINNING_BYTES_MIN);
+        let (mut groups, shared) = self.sort_by_part(entries, 0, width)?;
+        // Documents of one kind often begin alike.
+        if shared >= width && entries.len() > 1 {
+            (groups, _) = self.sort_by_part(entries, shared, width)?;
+        }
         let mut first = 0;
-        for length in self.sort_by_beginning(entries, width)? {
+        for length in groups {
             let length = length as usize;
             if length > 1 {
                 self.sort_in_runs(&mut entries[first..first + length])?;
@@ -43,15 +48,26 @@ impl<F: Fn(Ordering) -> Ordering> ValueOrder<'_, F> {
         Ok(())
     }
 
-    /// Sorts by the first `width` bytes. Returns the lengths of the groups of entries whose order is still open.
-    fn sort_by_beginning(&self, entries: &mut [Entry], width: usize) -> Result<Vec<u32>, Error> {
+    /// Sorts by the `width` bytes after the first `skipped` ones, which all values must share. Returns the lengths of the groups of
+    /// entries whose order is still open, and the length of the beginning that all values share.
+    fn sort_by_part(
+        &self,
+        entries: &mut [Entry],
+        skipped: usize,
+        width: usize,
+    ) -> Result<(Vec<u32>, usize), Error> {
+        let mut shared: Option<Vec<u8>> = None;
         entries.sort_by_cached_key(|(_, version)| version.revision());
         let lengths = entries.iter().map(|it| it.1.stored_bytes().min(width));
         let mut bytes = Vec::with_capacity(lengths.sum());
-        // The first bytes of each value, the position of its entry, and the place of its beginning in `bytes`.
+        // The first bytes of each value, the position of its entry, and the place of its part in `bytes`.
         let mut sorted = Vec::with_capacity(entries.len());
         self.visit_values(entries, |value| {
-            let start = bytes.len();
+            let shared = shared.get_or_insert_with(|| value.to_vec());
+            if !value.starts_with(shared) {
+                shared.truncate(shared.iter().zip(value).take_while(|(a, b)| a == b).count());
+            }
+            let (start, value) = (bytes.len(), value.get(skipped..).unwrap_or_default());
             bytes.extend_from_slice(&value[..value.len().min(width)]);
             // Most comparisons need only this number, which saves them a miss of the processor's cache.
             let mut head = [0; 8];
@@ -69,14 +85,14 @@ impl<F: Fn(Ordering) -> Ordering> ValueOrder<'_, F> {
         let groups = sorted.chunk_by(|a, b| a.2.len() == width && compare(a, b).is_eq());
         let lengths = groups.map(|group| group.len() as u32).collect();
         permute(entries, sorted.into_iter().map(|it| it.1).collect());
-        Ok(lengths)
+        Ok((lengths, shared.map_or(0, |it| it.len())))
     }
 
     fn sort_in_runs(&self, entries: &mut [Entry]) -> Result<(), Error> {
         let (mut runs, mut first) = (VecDeque::new(), 0);
         while first < entries.len() {
             let run = first..first + count_within(&entries[first..], RUN_BYTES);
-            self.sort_by_beginning(&mut entries[run.clone()], usize::MAX)?;
+            self.sort_by_part(&mut entries[run.clone()], 0, usize::MAX)?;
             first = run.end;
             runs.push_back(VecDeque::from_iter(run));
         }

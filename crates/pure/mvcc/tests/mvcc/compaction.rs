@@ -420,7 +420,7 @@ fn the_history_of_a_quiet_key_has_one_part_and_no_other_keys() {
         .unwrap();
     assert_eq!((part.events.len(), part.next), (128, 3 + 128 * 20));
     // This range has too many keys for a search of the index.
-    assert_eq!(read("other/", "other0"), ((2..12).collect(), 12));
+    assert_eq!(read("other/", "other0"), ((3..12).collect(), 12));
 }
 
 #[test]

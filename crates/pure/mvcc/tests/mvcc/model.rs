@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use ferrite_fixtures::{self as fixtures, Rng};
 use ferrite_mvcc::kv::{self, RequestError};
-use ferrite_mvcc::{Changes, Error, EventKind, RestoreOptions};
+use ferrite_mvcc::{Changes, Error, EventKind, Events, RestoreOptions};
 use ferrite_proto::etcdserverpb::compare::TargetUnion;
 use ferrite_proto::etcdserverpb::request_op::Request;
 use ferrite_proto::etcdserverpb::response_op::Response;
@@ -605,7 +605,7 @@ fn run(seed: u64, steps: u32) {
                         let (_, also) = skipped.expect(&context);
                         assert_eq!(got, response, "{context}");
                         assert_eq!(changes.revision, model.current, "{context}");
-                        let kvs: Vec<_> = changes.events.iter().map(|e| e.to_event().kv).collect();
+                        let kvs = pairs_of(&changes.events);
                         assert_eq!(kvs, changed, "{context}");
                         for event in changes.events.iter().map(|it| it.to_event()) {
                             let kind = if event.kv.version == 0 {
@@ -672,8 +672,7 @@ fn run(seed: u64, steps: u32) {
                             assert!(from < model.compacted, "{context}");
                         }
                         Ok(history) => {
-                            let got: Vec<_> =
-                                history.events.iter().map(|e| e.to_event().kv).collect();
+                            let got = pairs_of(&history.events);
                             assert_eq!(got, expected, "{context}: history from {from}");
                             check_history_of_ranges(m, rng, from, &expected);
                         }
@@ -731,6 +730,10 @@ fn run(seed: u64, steps: u32) {
     }
 }
 
+fn pairs_of(events: &Events) -> Vec<KeyValue> {
+    events.iter().map(|event| event.to_event().kv).collect()
+}
+
 /// Reads the history of random ranges in small parts. It must have the events of these ranges among `all`.
 fn check_history_of_ranges(member: &Member, rng: &mut Rng, mut from: i64, all: &[KeyValue]) {
     let ranges: Vec<_> = (0..=rng.below(3)).map(|_| (key(rng), end(rng))).collect();
@@ -748,10 +751,9 @@ fn check_history_of_ranges(member: &Member, rng: &mut Rng, mut from: i64, all: &
             .history_of(&ranges, from, max_events, usize::MAX);
         let part = part.expect("a history");
         assert!(part.next > from);
-        got.extend(part.events.iter().map(|event| event.to_event().kv));
+        got.extend(pairs_of(&part.events));
         from = part.next;
     }
-    got.retain(is_wanted);
     let expected: Vec<_> = all.iter().filter(|kv| is_wanted(kv)).cloned().collect();
     assert_eq!(got, expected, "{ranges:?}");
 }

@@ -7,13 +7,14 @@ use ferrite_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::common::Member;
 
 /// Checks the order of pairs whose values share a beginning of this length. Many values are equal, or the beginning of another one.
-fn check(pairs: usize, shared_bytes: usize) {
+/// With `has_others`, a tenth of the values lack that beginning.
+fn check(pairs: usize, shared_bytes: usize, has_others: bool) {
     let mut member = Member::new();
     let mut expected = Vec::new();
     for n in 0..pairs {
         let key = format!("{:05}", n * 7919 % pairs);
         let value = match n % 10 {
-            0 => (n % 30).to_string(),
+            0 if has_others => (n % 30).to_string(),
             _ => "v".repeat(shared_bytes) + &(n * 31 % (pairs / 3)).to_string(),
         };
         member.put(&key, &value);
@@ -51,12 +52,17 @@ fn check(pairs: usize, shared_bytes: usize) {
 
 #[test]
 fn short_values_are_sorted_and_equal_ones_keep_the_order_of_their_keys() {
-    check(3_000, 7);
+    check(3_000, 7, true);
 }
 
 #[test]
 fn values_with_a_long_common_beginning_are_merged_from_several_runs() {
-    check(3_000, 4_000);
+    check(3_000, 4_000, true);
     // Only two of these fit into a merge.
-    check(12, 2_000_000);
+    check(12, 2_000_000, true);
+}
+
+#[test]
+fn a_beginning_that_all_values_share_is_skipped() {
+    check(3_000, 4_000, false);
 }

@@ -70,6 +70,7 @@ func keyRows() []row {
 		{name: "get, 1 MB", prepare: filled(50, 1_000_000), work: gets(500, 50, 1_000_000, 4)},
 		{name: "list, 100 keys", prepare: filled(100, 200), work: lists(3_000, 100)},
 		{name: "list, 50,000 keys", prepare: many, work: lists(10, 50_000)},
+		{name: "list, 300,000 values of 500 B", prepare: filled(300_000, 500), work: lists(2, 300_000)},
 		{name: "list, 10,000 values of 10 kB", prepare: filled(10_000, 10_000), work: lists(5, 10_000)},
 		{name: "list, in pages of 500", prepare: many, work: listsInPages},
 		{name: "list, only keys", prepare: many, work: lists(20, 50_000, clientv3.WithKeysOnly())},

@@ -140,15 +140,39 @@ async fn a_deletion_of_many_watched_keys_and_its_replay_stay_within_the_limit() 
     assert_within_limit(&cluster);
 }
 
+/// Sends encoded messages in one call of `Txn`, and returns the text of its refusal.
+async fn refusal_of(cluster: &Cluster, messages: &[&[u8]]) -> String {
+    let mut wire = Wire::open(cluster.member(0).endpoint()).await;
+    let mut frames = wire::frame(HEADERS, wire::END_HEADERS, 1, &wire::call(TXN, &[]));
+    let body = Vec::from_iter(messages.iter().map(|it| wire::message(false, it))).concat();
+    for part in body.chunks(16 << 10) {
+        frames.extend(wire::frame(wire::DATA, 0, 1, part));
+    }
+    frames.extend(wire::frame(wire::DATA, wire::END_STREAM, 1, &[]));
+    wire.next_of(WINDOW_UPDATE).await.expect("a window");
+    wire.send(&frames).await;
+    let mut headers = wire.next_of(HEADERS).await.expect("a response").headers;
+    let text = headers.remove("grpc-message").expect("a refusal");
+    text.replace("%20", " ")
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_with_more_operations_than_fit_is_refused_before_it_is_decoded() {
     let _turn = beside_others().await;
     let cluster = limited().start().await;
     let client = patient(&cluster, 0);
-    let empty = requests::txn_of_ops(vec![pb::RequestOp::default(); 1_000_000]);
-    let refusal = client.kv().txn(empty).await.expect_err("too many");
+    let field = |number, content: Vec<u8>| {
+        let mut encoded = Vec::new();
+        prost::encoding::bytes::encode(number, &content, &mut encoded);
+        encoded
+    };
+    let operations = field(2, Vec::new()).repeat(1_000_000);
     let too_many = "etcdserver: too many operations in txn request";
-    assert_eq!(refusal.message(), too_many);
+    assert_eq!(refusal_of(&cluster, &[&operations]).await, too_many);
+    refusal_of(&cluster, &[&[], &operations]).await;
+    let comparisons = field(1, Vec::new()).repeat(1_000_000);
+    let too_deep = (0..128).fold(comparisons, |inner, _| field(2, field(4, inner)));
+    refusal_of(&cluster, &[&too_deep]).await;
 
     let nested = |count, operation| requests::txn(vec![operation; count]);
     let reads = nested(40, Request::RequestRange(requests::get("k")));
@@ -182,10 +206,11 @@ async fn the_waiters_for_a_lock_leave_room_for_its_release() {
         metric(cluster.member(0), "etcd_debugging_mvcc_watcher_total").await == WAITERS_MAX as f64
     })
     .await;
+    let queue = async || calls::range(&client, requests::range("busy/", "busy0")).await;
+    let before = queue().await;
     let refusal = lock("busy").await.expect_err("one too many");
     assert_eq!(refusal.message(), "etcdserver: too many requests");
-    let queue = calls::range(&client, requests::range("busy/", "busy0")).await;
-    assert_eq!(queue.kvs.len(), 1 + WAITERS_MAX, "it has left no key");
+    assert_eq!(queue().await, before, "it has written nothing");
 
     lock("other").await.expect("a lock without a wait");
     let released = client.lock().unlock(UnlockRequest { key }).await;

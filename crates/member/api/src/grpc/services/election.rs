@@ -148,7 +148,7 @@ async fn campaign(
     mut gone: Disconnect,
 ) -> Result<CampaignResponse, Status> {
     let prefix = lock_queue::prefix(&request.name);
-    let value = request.value;
+    let (value_bytes, value) = (request.value.len(), request.value);
     let entered =
         lock_queue::enter(&client, &mut gone, &prefix, request.lease, value.clone()).await?;
     let candidate = &entered.contender;
@@ -159,7 +159,7 @@ async fn campaign(
             .await?;
     }
     if !entered.is_holder {
-        let waited = Box::pin(candidate.wait_until_first(&client, &prefix));
+        let waited = Box::pin(candidate.wait_until_first(&client, &prefix, value_bytes));
         let confirmed = entered
             .or_leave(&client, &mut gone, &prefix, waited)
             .await?;

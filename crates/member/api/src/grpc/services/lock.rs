@@ -58,7 +58,7 @@ async fn lock(
         lock_queue::enter(&client, &mut gone, &prefix, request.lease, Bytes::new()).await?;
     let (contender, mut header) = (&entered.contender, entered.header);
     if !entered.is_holder {
-        let waited = Box::pin(contender.wait_until_first(&client, &prefix));
+        let waited = Box::pin(contender.wait_until_first(&client, &prefix, 0));
         let confirmed = entered
             .or_leave(&client, &mut gone, &prefix, waited)
             .await?;

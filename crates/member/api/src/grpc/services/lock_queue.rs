@@ -79,11 +79,13 @@ impl Contender {
         &self,
         client: &InternalClient,
         prefix: &Bytes,
+        value_bytes: usize,
     ) -> Result<Option<ResponseHeader>, Status> {
         let budget = client.budget();
-        let waiter = budget.memory().map(|memory| memory.begin_wait());
-        let _waiter = (waiter.transpose())
-            .map_err(|_| status::status(&ferrite_node::Error::TooManyRequests))?;
+        let waiter = budget
+            .memory()
+            .map(|memory| memory.begin_wait(prefix.len() + value_bytes));
+        let _waiter = (waiter.transpose()).map_err(|_| no_room_to_wait())?;
         let may_read = client.read_check().await?;
         let client = &client.authorized();
         wait_for_turn(client, prefix, self.revision).await?;
@@ -168,6 +170,9 @@ pub async fn enter(
     lease: i64,
     value: Bytes,
 ) -> Result<Entered, Status> {
+    if client.budget().memory().is_some_and(|it| !it.may_wait()) {
+        gone.unless(refuse_waiter(client, prefix, lease)).await?;
+    }
     let lease = gone.unless(Box::pin(client.session_lease(lease))).await?;
     let key = key(prefix, lease);
     let holder = RequestOp {
@@ -204,6 +209,23 @@ pub async fn enter(
         header: answer.header,
         deletes_first: answer.succeeded && !has_ended && !client.has_authentication(),
     })
+}
+
+/// Fails if another lease is first in the queue. That saves the put and the deletion of a contender that finds no room to wait.
+async fn refuse_waiter(client: &InternalClient, prefix: &Bytes, lease: i64) -> Result<(), Status> {
+    let first = RangeRequest {
+        serializable: true,
+        keys_only: true,
+        ..holder(prefix)
+    };
+    match client.range(first).await?.kvs.first() {
+        Some(first) if first.key != key(prefix, lease) => Err(no_room_to_wait()),
+        _ => Ok(()),
+    }
+}
+
+fn no_room_to_wait() -> Status {
+    status::status(&ferrite_node::Error::TooManyRequests)
 }
 
 /// Returns the prefix of a name's keys.

@@ -38,7 +38,7 @@ pub struct ClientMemory {
     usage: Arc<Usage>,
     /// Bytes of the large requests that arrive slowly.
     slow_requests: AtomicUsize,
-    /// Number of calls that wait for a lock or in an election.
+    /// Bytes of the calls that wait for a lock or in an election.
     waiters: AtomicUsize,
     /// The part of the responses that is in small pieces. Each connection may always have one.
     pieces: AtomicUsize,

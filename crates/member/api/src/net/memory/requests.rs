@@ -73,11 +73,14 @@ impl Drop for Arrival<'_> {
 }
 
 /// The place of a call among those that wait for a lock or in an election.
-pub struct Waiter<'a>(&'a ClientMemory);
+pub struct Waiter<'a> {
+    all: &'a ClientMemory,
+    bytes: usize,
+}
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        self.0.waiters.fetch_sub(1, Ordering::Relaxed);
+        self.all.waiters.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -131,17 +134,24 @@ impl CallMemory {
         }
     }
 
-    /// Lets the call wait for another client. Such calls may take half of the share, so that the requests that end their wait find room.
+    /// Whether one more call may wait for another client. Such calls may take half of the share, so that the requests that end
+    /// their wait find room.
+    pub fn may_wait(&self) -> bool {
+        let all = &self.connection.all;
+        all.waiters.load(Ordering::Relaxed) < all.requests_max / 2
+    }
+
+    /// Counts a call with a message of this size among those that wait.
     ///
     /// # Errors
     /// [`Exhausted`].
-    pub fn begin_wait(&self) -> Result<Waiter<'_>, Exhausted> {
-        let all = &*self.connection.all;
-        let (others, waiter) = (all.waiters.fetch_add(1, Ordering::Relaxed), Waiter(all));
-        match others * WAITER_BYTES < all.requests_max / 2 {
-            true => Ok(waiter),
-            false => Err(Exhausted),
+    pub fn begin_wait(&self, message_bytes: usize) -> Result<Waiter<'_>, Exhausted> {
+        if !self.may_wait() {
+            return Err(Exhausted);
         }
+        let (all, bytes) = (&*self.connection.all, WAITER_BYTES + message_bytes);
+        all.waiters.fetch_add(bytes, Ordering::Relaxed);
+        Ok(Waiter { all, bytes })
     }
 
     /// Begins to follow the arrival of a request.
