@@ -313,7 +313,11 @@ impl Services {
         record: &CallRecord,
         request: &CallRequest,
     ) -> Result<Option<Reservation>, Status> {
+        let memory = || request.extensions().get::<Arc<CallMemory>>();
         let bytes = match record.method().map(|method| method.name) {
+            Some("Lock" | "Campaign") if memory().is_some_and(|it| !it.admits_contender()) => {
+                return Err(self.too_many_requests());
+            }
             Some("Lock" | "Campaign") => WAITER_BYTES - CALL_BYTES,
             // The URLs of a member have the same field numbers as the lists of a transaction.
             Some("Txn" | "MemberAdd" | "MemberUpdate") => {

@@ -141,6 +141,13 @@ impl CallMemory {
         all.waiters.load(Ordering::Relaxed) < all.requests_max / 2
     }
 
+    /// Whether a new call that may have to wait is taken. While no more can wait, refused clients return, and their calls must leave
+    /// room below the ceiling of a connection that holds much.
+    pub fn admits_contender(&self) -> bool {
+        let all = &self.connection.all;
+        self.may_wait() || all.usage.requests.get() < all.requests_max / 8 * 5
+    }
+
     /// Counts a call with a message of this size among those that wait.
     ///
     /// # Errors
