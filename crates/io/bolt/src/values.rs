@@ -143,7 +143,8 @@ impl<K: Deref<Target = [u8]>> Reader<'_, K> {
 
     /// Runs the waiting searches in lockstep, and reads their values.
     ///
-    /// Nearly each step of a search misses the processor's cache. Loads that no comparison separates wait together.
+    /// Nearly each step of a search misses the processor's cache. So a round first touches the keys of all searches, and the processor
+    /// loads them in parallel.
     fn search(&mut self) -> Result<(), Error> {
         let mut searches = std::mem::take(&mut self.searches);
         let is_open = |search: &Search| search.candidates.len() > 1;

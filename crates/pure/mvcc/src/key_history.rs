@@ -16,7 +16,7 @@ pub(crate) struct KeyHistory {
 
 /// Older versions of a key, oldest first. For most keys there are none, which costs only a pointer.
 enum Older {
-    /// It needs no second allocation. A deletion of many keys creates one for each.
+    /// A single version needs no allocation beside its box. A large deletion gives each of its keys such a version.
     One(Version),
     Many(VecDeque<Version>),
 }

@@ -12,7 +12,7 @@ use crate::range::missing;
 use crate::schema::Bucket;
 use crate::version::Version;
 
-/// Records that the index has named. A compaction cannot take them away any more.
+/// Records to read, with the buffered values and the state of the file that hold them. So a compaction does not affect the read.
 pub(crate) struct Records {
     /// Those that were in the buffers, with their values.
     buffered: Vec<(Record, Bytes)>,

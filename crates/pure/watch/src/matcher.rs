@@ -106,9 +106,9 @@ impl Matcher {
         stab(&self.ranges, key, &mut |node| found(&node.members));
     }
 
-    /// Returns the first key above `key` that other ranges may contain; `None` if all further keys are in the same ranges.
+    /// Returns a bound: the keys from `key` to before that bound have the same members as `key`. `None` means that all further keys do.
     pub fn next_boundary<'m>(&'m self, key: &'m [u8]) -> Option<&'m [u8]> {
-        // If `key` is a single key itself, it is the result, so that no further key counts as equal.
+        // If a member watches `key` alone, the bound is `key` itself.
         let singles = self.keys.range::<[u8], _>((Included(key), Unbounded));
         let mut first = singles.map(|(single, _)| &single[..]).next();
         let mut lower = |to: &'m [u8]| first = Some(first.map_or(to, |first| first.min(to)));

@@ -75,7 +75,7 @@ pub(crate) fn select(
     // The events of `span` have the same kind, and concern the same groups of members.
     let (mut span, mut kind) = (0..0, EventKind::Put);
     let (mut groups, mut next_groups) = (Vec::new(), Vec::new());
-    // The keys from the first one on, and before the second one, concern `groups`. It spares a deleted range its lookups.
+    // A start key and an end key. All keys between them concern `groups`, so the deletions of these keys need no lookup.
     let mut known: Option<(&[u8], Option<&[u8]>)> = None;
     for event in events.iter() {
         let is_known = |(from, end): (&[u8], Option<&[u8]>)| {

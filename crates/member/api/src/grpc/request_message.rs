@@ -27,7 +27,8 @@ pub struct Resumed<B> {
     bytes_left: Option<usize>,
 }
 
-/// Bytes after the only message that the library gets, so that it reports them. It would decode a second message of any size first.
+/// The gRPC library gets at most this many bytes after the only message of a call. That is enough for it to report the surplus.
+/// Without a limit, it would first decode a second message of any size.
 const SURPLUS_BYTES_MAX: usize = 64;
 
 impl<B> Resumed<B> {

@@ -320,12 +320,12 @@ impl Services {
             }
             Some("Lock" | "Campaign") => WAITER_BYTES - CALL_BYTES,
             // The URLs of a member have the same field numbers as the lists of a transaction.
-            Some("Txn" | "MemberAdd" | "MemberUpdate") => {
+            Some(name @ ("Txn" | "MemberAdd" | "MemberUpdate")) => {
                 let size = TxnSize::of(request.body().received().unwrap_or_default());
                 let config = self.kv.member.node.config();
                 match size.elements * ELEMENT_BYTES {
                     bytes if bytes <= config.request_memory_max() => bytes,
-                    _ if size.widest > config.max_txn_ops => {
+                    _ if name == "Txn" && size.widest > config.max_txn_ops => {
                         return Err(status::request(&RequestError::TooManyOps));
                     }
                     _ => return Err(status::status(&ferrite_node::Error::TooLarge)),

@@ -174,6 +174,14 @@ async fn a_transaction_with_more_operations_than_fit_is_refused_before_it_is_dec
     let too_deep = (0..128).fold(comparisons, |inner, _| field(2, field(4, inner)));
     refusal_of(&cluster, &[&too_deep]).await;
 
+    let many_urls = pb::MemberAddRequest {
+        peer_urls: vec![String::new(); 30_000],
+        is_learner: false,
+    };
+    let refusal = client.cluster().member_add(many_urls).await;
+    let refusal = refusal.expect_err("too many URLs");
+    assert_eq!(refusal.message(), "etcdserver: request is too large");
+
     let nested = |count, operation| requests::txn(vec![operation; count]);
     let reads = nested(40, Request::RequestRange(requests::get("k")));
     let reads = Request::RequestTxn(nested(40, Request::RequestTxn(reads)));

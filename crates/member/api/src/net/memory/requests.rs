@@ -141,8 +141,8 @@ impl CallMemory {
         all.waiters.load(Ordering::Relaxed) < all.requests_max / 2
     }
 
-    /// Whether a new call that may have to wait is taken. While no more can wait, refused clients return, and their calls must leave
-    /// room below the ceiling of a connection that holds much.
+    /// Whether the member takes a new `Lock` or `Campaign`. Refused clients repeat these calls. The repetitions must stay below three
+    /// quarters of the share, where the member would refuse an `Unlock` on the same connection.
     pub fn admits_contender(&self) -> bool {
         let all = &self.connection.all;
         self.may_wait() || all.usage.requests.get() < all.requests_max / 8 * 5
