@@ -6,6 +6,7 @@ use crate::db::Db;
 use crate::error::Error;
 use crate::format::{DEPTH_MAX, FLAG_META, Meta, PAGE_HEADER, PageHeader};
 use crate::freelist::FreeList;
+use crate::leaf_run::LeafRun;
 use crate::meta::choose_meta;
 use crate::opening::Options;
 use crate::page::{Kind, Page};
@@ -233,8 +234,11 @@ impl Check<'_> {
                 low: None,
                 high: None,
             }];
+            let mut run = LeafRun::default();
             while let Some(visit) = todo.pop() {
-                let loaded = self.pin.load(visit.id);
+                run.read(self.pin, visit.id, todo.iter().rev().map(|it| it.id))?;
+                let loaded = run.page(self.pin, visit.id).transpose();
+                let loaded = loaded.unwrap_or_else(|| self.pin.load(visit.id));
                 let Some(page) = self.note(loaded)? else {
                     if visit.id < self.meta.high_water {
                         self.used.insert(visit.id);
@@ -281,7 +285,8 @@ impl Check<'_> {
         } else if *depth > 1 {
             self.problem(*id, "empty leaf below a branch");
         }
-        for i in 0..page.count() {
+        // The first child is visited first, because it usually comes first in the file.
+        for i in (0..page.count()).rev() {
             match page.kind() {
                 Kind::Branch => todo.push(Visit {
                     id: page.child(i),

@@ -165,8 +165,12 @@ impl<'a> Cursor<'a> {
             };
             level.index = next;
             let child = level.page.child(next);
-            if is_parent && direction == Direction::Forward {
-                self.run.read(self.pin, &level.page, next)?;
+            if is_parent
+                && direction == Direction::Forward
+                && self.pin.inner.cache.get(child).is_none()
+            {
+                let later = (next + 1..level.page.count()).map(|i| level.page.child(i));
+                self.run.read(self.pin, child, later)?;
             }
             let way = match direction {
                 Direction::Forward => SeekTarget::First,

@@ -243,6 +243,7 @@ fn make_spare(fs: &dyn Fs, dir: &Path, limit: u64, made: u64) -> Result<Spare, E
 
 fn run(fs: &dyn Fs, dir: &Path, segment_bytes: u64, shared: &Shared) {
     let mut state = locked(&shared.state);
+    let mut last_target = state.target;
     while !state.stop {
         let target = state.target.min(state.tail.limit);
         let job = if state.gave_up {
@@ -274,15 +275,20 @@ fn run(fs: &dyn Fs, dir: &Path, segment_bytes: u64, shared: &Shared) {
                 .unwrap_or_else(PoisonError::into_inner);
             continue;
         };
-        drop(state);
-        let step = (region.zeroed_to() + STEP_BYTES).min(target);
-        let written = region.zero_to(step).is_ok();
-        // Sync without the write lock, so that the appender does not wait for it.
-        if written && shared.fsync && region.file.sync().is_err() {
-            shared.failed.store(true, Ordering::Release);
+        // A log that grows by more than a step in one pause overtakes the zeros, which would only add to its writes.
+        let is_outrun =
+            state.target > std::mem::replace(&mut last_target, state.target) + STEP_BYTES;
+        if !is_outrun {
+            drop(state);
+            let step = (region.zeroed_to() + STEP_BYTES).min(target);
+            let written = region.zero_to(step).is_ok();
+            // Sync without the write lock, so that the appender does not wait for it.
+            if written && shared.fsync && region.file.sync().is_err() {
+                shared.failed.store(true, Ordering::Release);
+            }
+            state = locked(&shared.state);
+            state.gave_up |= !written || shared.failed.load(Ordering::Acquire);
         }
-        state = locked(&shared.state);
-        state.gave_up |= !written || shared.failed.load(Ordering::Acquire);
         if !state.stop {
             let (guard, _) = shared
                 .wake

@@ -9,6 +9,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use ferrite_bolt::Error as BoltError;
 use ferrite_failpoints::failpoint;
 use ferrite_go_text::size;
@@ -67,7 +68,7 @@ pub struct Defrag {
 }
 
 /// The keys and values of one batch, and the key where the next batch begins.
-type KeyPage = (Vec<(Vec<u8>, Vec<u8>)>, Option<Vec<u8>>);
+type KeyPage = (Vec<(Bytes, Bytes)>, Option<Vec<u8>>);
 
 impl Defrag {
     /// Creates the new file next to `database`, the path of `old`.
@@ -172,10 +173,10 @@ impl Defrag {
         if bucket.sequence() != 0 {
             into.set_sequence(bucket.sequence());
         }
-        for (key, value) in pairs {
-            into.put(&key, &value)?;
+        for (key, value) in &pairs {
             self.backlog_bytes = self.backlog_bytes.saturating_sub(key.len() + value.len());
         }
+        into.change_all(pairs.into_iter().map(|(key, value)| (key, Some(value))))?;
         tx.commit()?;
         match next {
             Some(next) => self.from = next,
@@ -304,17 +305,23 @@ pub fn read_batch(
     keys_max: usize,
     bytes_max: usize,
 ) -> Result<KeyPage, BoltError> {
-    let (mut pairs, mut bytes, mut next) = (Vec::new(), 0, None);
+    // The pairs share one buffer, because an allocation for each would take longer than its copy.
+    let (mut bytes, mut lengths, mut next) = (Vec::with_capacity(bytes_max), Vec::new(), None);
     bucket.scan(from, None, &mut |key, value| {
-        if pairs.len() >= keys_max || bytes >= bytes_max {
+        let is_full =
+            lengths.len() >= keys_max || bytes.len() + key.len() + value.len() > bytes_max;
+        if is_full && !lengths.is_empty() {
             next = Some(key.to_vec());
             return ControlFlow::Break(());
         }
-        bytes += key.len() + value.len();
-        pairs.push((key.to_vec(), value.to_vec()));
+        bytes.extend_from_slice(key);
+        bytes.extend_from_slice(value);
+        lengths.push((key.len(), value.len()));
         ControlFlow::Continue(())
     })?;
-    Ok((pairs, next))
+    let mut bytes = Bytes::from(bytes);
+    let pair = |(key, value)| (bytes.split_to(key), bytes.split_to(value));
+    Ok((lengths.into_iter().map(pair).collect(), next))
 }
 
 /// Defragments a database in one go at the start of a member, before anything else uses it.

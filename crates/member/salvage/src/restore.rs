@@ -15,6 +15,7 @@ use std::os::unix::fs::{DirBuilderExt, DirEntryExt, MetadataExt, OpenOptionsExt,
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use aws_lc_rs::digest::{Context, SHA256};
 use ferrite_bolt::{Db, Opening, Options, WriteTx};
 use ferrite_cli::progress::{Progress, Unit};
 use ferrite_membership::bootstrap::{BOOTSTRAP_TERM, conf_change_for_bootstrap};
@@ -26,7 +27,6 @@ use ferrite_proto::raftpb::{ConfState, HardState, Snapshot, SnapshotMetadata};
 use ferrite_proto::{LogIndex, MemberId, walpb};
 use ferrite_wal::{FileUpkeep, Options as WalOptions, Wal, snap};
 use rustix::fs::{AtFlags, CWD, linkat};
-use sha2::{Digest, Sha256};
 
 use crate::error::Error;
 use crate::file;
@@ -377,7 +377,7 @@ impl Restore {
             .mode(0o600)
             .open(to)
             .map_err(Error::io("create", to))?;
-        let mut hash = Sha256::new();
+        let mut hash = Context::new(&SHA256);
         let mut buffer = vec![0; COPY_BYTES];
         let mut left = body;
         let mut progress = Progress::new("copying", Unit::Bytes, Some(body));
@@ -386,7 +386,7 @@ impl Restore {
             let chunk = &mut buffer[..part];
             source.read_exact(chunk).map_err(Error::io("read", from))?;
             if !self.skip_hash_check {
-                hash.update(&*chunk);
+                hash.update(chunk);
             }
             target.write_all(chunk).map_err(Error::io("write", to))?;
             left -= part as u64;
@@ -399,7 +399,8 @@ impl Restore {
             source
                 .read_exact(&mut expected)
                 .map_err(Error::io("read", from))?;
-            let found: [u8; HASH_BYTES as usize] = hash.finalize().into();
+            let mut found = [0; HASH_BYTES as usize];
+            found.copy_from_slice(hash.finish().as_ref());
             if expected != found {
                 return Err(Error::HashMismatch { expected, found });
             }

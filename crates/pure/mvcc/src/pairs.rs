@@ -3,11 +3,12 @@
 //! The index knows the length of each stored pair, so the size of the response is known before any value is read. A stored pair
 //! is an encoded `KeyValue`, and goes into the response as it is.
 
+use std::borrow::Borrow;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 use ferrite_proto::etcdserverpb::RangeResponse;
 use ferrite_proto::mvccpb::KeyValue;
 use prost::Message as _;
@@ -96,6 +97,8 @@ pub struct Pairs {
     pub(crate) source: Source,
     pub(crate) keys_only: bool,
     pub(crate) count: usize,
+    /// Number of all pairs, with those that are read.
+    pub(crate) total: usize,
     pub(crate) bytes: usize,
 }
 
@@ -103,7 +106,7 @@ pub struct Pairs {
 #[derive(Debug, Clone)]
 pub struct Page {
     pin: Arc<Pin>,
-    entries: Vec<Entry>,
+    pub(crate) entries: Vec<Entry>,
     keys_only: bool,
 }
 
@@ -150,7 +153,7 @@ impl Page {
 }
 
 /// Encodes what precedes a nested message of this length in the field with this number.
-pub fn put_field_head(number: u32, length: usize, out: &mut Vec<u8>) {
+pub fn put_field_head(number: u32, length: usize, out: &mut impl BufMut) {
     encode_key(number, WireType::LengthDelimited, out);
     encode_varint(length as u64, out);
 }
@@ -270,7 +273,7 @@ impl Pairs {
 pub(crate) fn read_stored(
     store: &Store,
     pin: &Pin,
-    entries: &[Entry],
+    entries: &[impl Borrow<Entry>],
     places: &[Range<usize>],
     out: &mut [u8],
 ) -> Result<(), Error> {
@@ -279,7 +282,7 @@ pub(crate) fn read_stored(
         let state = store.state.read();
         let (state, backend) = pin.locate(&state, &store.backend)?;
         let held = Some(&state.index.held).filter(|held| held.copied_bytes() > 0);
-        let versions = entries.iter().map(|(_, version)| version);
+        let versions = entries.iter().map(|entry| &entry.borrow().1);
         let uncopied = versions
             .zip(places.iter().cloned())
             .filter(|(version, place)| {
@@ -293,7 +296,7 @@ pub(crate) fn read_stored(
         out[place].copy_from_slice(&copy.read(version)?);
     }
     records.read_into(out)?;
-    for ((key, version), place) in entries.iter().zip(places) {
+    for ((key, version), place) in entries.iter().map(Borrow::borrow).zip(places) {
         if !IndexedFields::decode(&out[place.clone()]).is_ok_and(|it| it.key == &key[..]) {
             return Err(Error::Damaged(format!(
                 "revision {}.{} holds another pair than the index says",

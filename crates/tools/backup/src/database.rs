@@ -7,12 +7,12 @@ use std::io::{BufWriter, Read, Seek, Write};
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use ferrite_bolt::{Bucket as BoltBucket, Db, ReadTx};
 use ferrite_mvcc::schema::{self, Bucket, BucketKey, Revision};
 use ferrite_mvcc::{Error as ContentError, HashKv};
 use prost::Message;
-use sha2::{Digest, Sha256};
 
 use crate::error::Error;
 use crate::temporary::WorkDir;
@@ -216,13 +216,13 @@ fn visible(keys: &BoltBucket, revision: i64, work: &WorkDir) -> Result<Vec<u8>, 
             let Revision { main, sub } = at.revision;
             damaged(format!("revision {main}.{sub} holds no key-value: {error}"))
         })?;
-        let hash = Sha256::digest(&key.key);
+        let hash = digest(&SHA256, &key.key);
         let position = ((count as u64) << 1) | u64::from(at.tombstone);
         count += 1;
         let mut entry = [0; ENTRY_BYTES];
-        entry[..KEY_BYTES].copy_from_slice(&hash[..KEY_BYTES]);
+        entry[..KEY_BYTES].copy_from_slice(&hash.as_ref()[..KEY_BYTES]);
         entry[KEY_BYTES..].copy_from_slice(&position.to_be_bytes());
-        let part = &mut parts[usize::from(hash[KEY_BYTES]) % PARTS];
+        let part = &mut parts[usize::from(hash.as_ref()[KEY_BYTES]) % PARTS];
         part.write_all(&entry).map_err(failed())
     })?;
     let mut bits = vec![0; count.div_ceil(8)];

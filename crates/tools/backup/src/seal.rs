@@ -97,11 +97,14 @@ impl Recipients {
     pub fn fingerprint(&self) -> String {
         #[cfg(feature = "encryption")]
         if self.encrypt() {
-            use sha2::{Digest, Sha256};
+            use aws_lc_rs::digest::{SHA256, digest};
             let keys = self.keys.iter().map(ToString::to_string);
             let keys: std::collections::BTreeSet<String> = keys.collect();
-            let hash = Sha256::digest(String::from_iter(keys));
-            return hash[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+            let hash = digest(&SHA256, String::from_iter(keys).as_bytes());
+            return hash.as_ref()[..8]
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect();
         }
         String::new()
     }

@@ -4,9 +4,9 @@
 use std::fs::File;
 use std::io::{Read, Seek, Write};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use ferrite_bolt::{Db, Options};
 use ferrite_mvcc::schema::Bucket;
-use sha2::{Digest, Sha256};
 
 use crate::database;
 use crate::error::Error;
@@ -25,7 +25,7 @@ pub fn extract(snapshot: &File, work: &WorkDir) -> Result<File, Error> {
     let mut content = Vec::new();
     file.rewind()
         .and_then(|()| file.read_to_end(&mut content))
-        .and_then(|_| file.write_all(&Sha256::digest(&content)))
+        .and_then(|_| file.write_all(digest(&SHA256, &content).as_ref()))
         .map_err(Error::io("write to", work.path()))?;
     Ok(file)
 }

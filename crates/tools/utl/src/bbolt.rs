@@ -5,12 +5,12 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use ferrite_bolt::{
     Bucket, BucketUsage, Db, Element, MetaView, PageContent, PageView, Pages, ReadTx,
 };
 use ferrite_cli::{console, go_text};
 use ferrite_salvage::file;
-use sha2::{Digest, Sha256};
 
 use crate::error::{ERROR, Error, Failure};
 
@@ -62,7 +62,7 @@ impl Format {
             Self::Redacted => format!(
                 "<redacted len:{} sha256:{}>",
                 bytes.len(),
-                hex(&Sha256::digest(bytes))
+                hex(digest(&SHA256, bytes).as_ref())
             )
             .into_bytes(),
         }

@@ -8,6 +8,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use ferrite_bolt::{Bucket, BucketMut, Db, Error as BoltError, Opening, Options, ReadTx};
 use ferrite_cli::go_text;
 use ferrite_cli::progress::{Progress, Unit};
@@ -20,7 +21,7 @@ use crate::error::Error;
 /// Maximum number of keys per commit.
 const KEYS_MAX: usize = 10_000;
 /// Maximum size of the keys and values per commit, in bytes. It limits memory use if values are large.
-const BYTES_MAX: usize = 16 << 20;
+const BYTES_MAX: usize = 4 << 20;
 /// Fill ratio of pages. Keys are inserted in order, so pages need little free space.
 const FILL: f64 = 1.0;
 
@@ -207,7 +208,7 @@ impl Copy<'_> {
 }
 
 /// Keys and values for one commit.
-type Batch = Vec<(Vec<u8>, Vec<u8>)>;
+type Batch = Vec<(Bytes, Bytes)>;
 
 fn put(
     mut bucket: BucketMut<'_>,
@@ -227,8 +228,8 @@ fn put(
     if sequence != 0 {
         bucket.set_sequence(sequence);
     }
-    for (key, value) in batch {
-        bucket.put(key, value)?;
-    }
-    Ok(())
+    let changes = batch
+        .iter()
+        .map(|(key, value)| (&key[..], Some(value.clone())));
+    bucket.change_all(changes)
 }

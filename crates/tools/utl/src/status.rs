@@ -1,6 +1,5 @@
 //! `snapshot status`: verifies every page of a snapshot file and describes its content. The file is not changed.
 
-use std::collections::HashSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -50,7 +49,7 @@ pub fn status(path: &Path, timeout: Duration) -> Result<Status, Error> {
         total_size: tx.size(),
         version: storage_version(&tx, path)?,
     };
-    let mut living = HashSet::new();
+    let mut living = foldhash::HashSet::default();
     for name in tx.buckets().map_err(&damage)? {
         let Some(bucket) = tx.bucket(&name).map_err(&damage)? else {
             continue;

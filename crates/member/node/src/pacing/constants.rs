@@ -97,7 +97,7 @@ pub const COMPACTION_COMMIT_TIME: Duration = Duration::from_millis(500);
 /// one in the database, so they remove twice as many revisions as the clients add.
 pub const COMPACTION_KEYS_PER_CHANGE: usize = 4;
 /// Pause after each 256 KiB of zeros ahead of the log. The zeros halve the time of a small sync. Above 25 MB/s they
-/// would only double the writes, and the log overtakes them.
+/// would only double the writes, so none are written.
 pub const ZEROING_PAUSE: Duration = Duration::from_millis(10);
 
 /// Election timeouts for which a member must have kept up before its priority moves the leadership. It leads within five.

@@ -24,12 +24,12 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use ferrite_bolt::{DiskFile, salvage};
 use ferrite_membership::{Cluster, ClusterId};
 use ferrite_proto::MemberId;
 use ferrite_wal::Wal;
 use ferrite_wal::names::snap_db_name;
-use sha2::{Digest, Sha256};
 
 use crate::error::Error;
 use crate::restore::{HASH_BYTES, SECTOR_BYTES, random_token};
@@ -149,11 +149,11 @@ fn restore(
 /// Ends a file with its hash, as a snapshot does.
 fn append_hash(path: &Path) -> std::io::Result<()> {
     let mut file = File::options().read(true).append(true).open(path)?;
-    let (mut hash, mut input) = (Sha256::new(), BufReader::new(&file));
+    let (mut hash, mut input) = (Context::new(&SHA256), BufReader::new(&file));
     while !input.fill_buf()?.is_empty() {
         hash.update(input.buffer());
         input.consume(input.buffer().len());
     }
-    file.write_all(&hash.finalize())?;
+    file.write_all(hash.finish().as_ref())?;
     file.sync_all()
 }

@@ -173,6 +173,7 @@ impl Selection {
             source,
             keys_only: self.plan.keys_only,
             count: self.passed.min(limit),
+            total: self.passed.min(limit),
             bytes: self.bytes,
         };
         if self.plan.is_sorted() && (!self.needs_list || pairs.memory() > self.kept_bytes_max) {

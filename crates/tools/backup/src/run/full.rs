@@ -6,10 +6,10 @@ use std::io::{Seek, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{self, SHA256};
 use bytes::Bytes;
 use ferrite_client::{Client, pb};
 use ferrite_mvcc::schema::Bucket;
-use sha2::{Digest, Sha256};
 use tokio::time::{Instant, timeout};
 
 use super::origin::Position;
@@ -166,7 +166,7 @@ async fn receive(context: &Context, member: &Client) -> Result<File, Error> {
         .snapshot(pb::SnapshotRequest {})
         .await?
         .into_inner();
-    let mut hash = Sha256::new();
+    let mut hash = digest::Context::new(&SHA256);
     // Hold back the last bytes: they may be the appended hash, which does not cover itself.
     let mut tail: Vec<u8> = Vec::new();
     let silent = |_| Error::Snapshot("the member has stopped sending it".to_owned());
@@ -181,7 +181,7 @@ async fn receive(context: &Context, member: &Client) -> Result<File, Error> {
         hash.update(&tail[..hashed]);
         tail.drain(..hashed);
     }
-    if tail != hash.finalize()[..] {
+    if tail != hash.finish().as_ref() {
         return Err(Error::Snapshot(
             "its hash is missing or wrong: it was cut off or changed on its way".to_owned(),
         ));

@@ -7,9 +7,9 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN, digest};
 use ferrite_client::tls::{ClientTls, ServerTls, TlsInfo};
 use ferrite_net::{BoxedIo, ListenOptions};
-use sha2::{Digest, Sha256};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -27,7 +27,9 @@ async fn limited<T>(operation: impl Future<Output = io::Result<T>>) -> io::Resul
 }
 
 fn greeting(release: &Release) -> [u8; 32] {
-    Sha256::digest(release.host(0)).into()
+    let mut hash = [0; SHA256_OUTPUT_LEN];
+    hash.copy_from_slice(digest(&SHA256, release.host(0).as_bytes()).as_ref());
+    hash
 }
 
 /// Sends a database with the hash that makes it a snapshot.
@@ -43,13 +45,13 @@ pub async fn send(release: &Release, address: IpAddr, database: &Path) -> Result
         return Err(io::Error::other("another pod has its address").into());
     }
     let mut file = std::fs::File::open(database).map_err(Error::io("open", database))?;
-    limited(stream.write_u64(file.metadata()?.len() + Sha256::output_size() as u64)).await?;
-    let (mut hash, mut chunk) = (Sha256::new(), vec![0; CHUNK_BYTES]);
+    limited(stream.write_u64(file.metadata()?.len() + SHA256_OUTPUT_LEN as u64)).await?;
+    let (mut hash, mut chunk) = (Context::new(&SHA256), vec![0; CHUNK_BYTES]);
     while let count @ 1.. = file.read(&mut chunk)? {
         hash.update(&chunk[..count]);
         limited(stream.write_all(&chunk[..count])).await?;
     }
-    limited(stream.write_all(&hash.finalize())).await?;
+    limited(stream.write_all(hash.finish().as_ref())).await?;
     Ok(limited(stream.shutdown()).await?)
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use ferrite_apply::Response as Applied;
 use ferrite_datadir::version::major_minor;
 use ferrite_mvcc::RequestError;
@@ -17,7 +18,6 @@ use ferrite_proto::etcdserverpb::{
     InternalRaftRequest, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse,
     StatusRequest, StatusResponse,
 };
-use sha2::{Digest, Sha256};
 use tonic::{Code, Request, Response, Status};
 
 use super::{HealthStatus, LocalMember, unexpected_response};
@@ -245,7 +245,7 @@ impl Maintenance for MaintenanceService {
             let mut stream = SnapshotStream {
                 remaining: view.tx().size(),
                 chunk: Vec::with_capacity(SNAPSHOT_CHUNK_BYTES),
-                digest: Sha256::new(),
+                digest: Context::new(&SHA256),
                 version,
                 sender,
             };
@@ -308,7 +308,7 @@ impl Maintenance for MaintenanceService {
 struct SnapshotStream {
     remaining: u64,
     chunk: Vec<u8>,
-    digest: Sha256,
+    digest: Context,
     version: String,
     sender: tokio::sync::mpsc::Sender<Result<SnapshotResponse, Status>>,
 }
@@ -338,7 +338,7 @@ impl SnapshotStream {
         if !self.chunk.is_empty() {
             self.send()?;
         }
-        let digest = std::mem::take(&mut self.digest).finalize().to_vec();
+        let digest = self.digest.clone().finish().as_ref().to_vec();
         self.message(digest)
     }
 }

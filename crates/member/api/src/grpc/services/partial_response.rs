@@ -278,16 +278,16 @@ async fn send<T>(
                 }
                 budget.wait_for_turn().await;
             }
-            let page = pairs
-                .next_page(store, budget.piece_bytes())
-                .map_err(unreadable)?;
             // The call ends at the deadline of its client.
             let source = Source {
                 store,
                 timeout: std::time::Duration::MAX,
                 unreadable,
             };
-            pieces.put_page(source, number, page).await?;
+            if !pieces.put_many(source, number, &mut pairs).await? {
+                let page = pairs.next_page(store, budget.piece_bytes());
+                (pieces.put_page(source, number, page.map_err(unreadable)?)).await?;
+            }
         }
     }
     pieces.flush().await;

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use ferrite_mvcc::{Error, Page, Store};
+use ferrite_mvcc::{Error, Page, Pairs, ReadAhead, Store};
 use ferrite_node::channel::device_reads;
 use ferrite_node::state::watch_hub::WatchError;
+use parking_lot::Mutex;
 use tonic::Status;
 
 use super::CallBudget;
@@ -67,6 +68,8 @@ impl<'a, T> Pieces<'a, T> {
         if self.sender.is_some() && self.piece.len() >= self.budget.piece_bytes() {
             self.flush().await;
             self.budget.wait_for_room().await;
+            // The next piece is likely to become full too.
+            self.piece.reserve(self.budget.piece_bytes());
         }
     }
 
@@ -130,6 +133,57 @@ impl<'a, T> Pieces<'a, T> {
                 has_room = true;
             }
         }
+    }
+
+    /// Appends many of the next pairs as the field with this number, if reading them together saves time and the budget has room.
+    /// Returns whether it did.
+    ///
+    /// # Errors
+    /// A pair is unreadable.
+    pub async fn put_many(
+        &mut self,
+        from: Source<'_>,
+        number: u32,
+        pairs: &mut Pairs,
+    ) -> Result<bool, Status> {
+        let budget = self.budget;
+        let room = budget.memory().map_or(0, |memory| memory.list_bytes());
+        let Some(mut ahead) = ReadAhead::of(pairs).filter(|_| room > LARGE_BYTES) else {
+            return Ok(false);
+        };
+        let room = room.min(ReadAhead::memory_for(pairs));
+        let working = budget.keep_for_work(room);
+        loop {
+            let page = pairs.next_page(from.store, room - ahead.memory());
+            if !ahead.add(page.map_err(from.unreadable)?)
+                || ahead.memory() >= room
+                || pairs.count() == 0
+            {
+                break;
+            }
+            budget.wait_for_thread().await;
+        }
+        let parts = ahead.parts();
+        let fields = Mutex::new(vec![0; ahead.bytes()]);
+        let shared = Arc::new((Arc::clone(from.store), ahead, fields));
+        for part in parts {
+            let shared = Arc::clone(&shared);
+            let read = move || {
+                let (store, ahead, fields) = &*shared;
+                ahead.read(store, (part.clone(), number), &mut fields.lock())
+            };
+            (device_reads::read(read, || ()).await).map_err(from.unreadable)?;
+            budget.wait_for_thread().await;
+        }
+        let fields = std::mem::take(&mut *shared.2.lock());
+        drop((shared, working));
+        let _unsent = budget.keep(fields.len());
+        for piece in fields.chunks(LARGE_BYTES) {
+            self.flush().await;
+            budget.wait_for_thread().await;
+            self.put(piece).await;
+        }
+        Ok(true)
     }
 
     /// Appends encoded fields. Large ones become a piece of their own, which saves their copy.

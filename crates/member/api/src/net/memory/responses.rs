@@ -112,6 +112,16 @@ impl CallMemory {
         (self.large_room(Need::Optional) / HEAVY_DIVISOR).max(SMALL_BYTES)
     }
 
+    /// The bytes that a list may keep to read its pairs in the order of the file. All lists together leave three quarters of the budget,
+    /// so that they never make it scarce.
+    pub fn list_bytes(&self) -> usize {
+        let free = (self.connection.all.responses_max / 4).saturating_sub(self.used());
+        match self.is_preferred() {
+            true => (free / 4).min(self.read_ahead_bytes()),
+            false => 0,
+        }
+    }
+
     /// `is_drained` tells whether the connection holds next to nothing.
     fn may_go_on(&self, is_drained: impl Fn() -> bool) -> bool {
         // A call need not wait for others of its connection that the client has paused, unless their pieces alone would make it heavy.
