@@ -1,6 +1,8 @@
 //! Many values at once: from the cache, by the outlines of their leaves, and from a damaged file.
 
+use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use ferrite_bolt::{Bucket, Db, Error, MemFile, Opening, Options, PageFile, Wanted};
 
@@ -85,4 +87,68 @@ fn a_leaf_with_an_outline_gives_its_sound_values_and_reports_a_damaged_one() {
     assert_eq!(read(&bucket, &[1_000], 0).unwrap(), None);
     file.write_at(b"?", place + 1).unwrap();
     assert!(read(&bucket, &[1_000], 0).unwrap_err().is_damage());
+}
+
+/// A file that counts its reads.
+#[derive(Default)]
+struct Counted {
+    file: MemFile,
+    reads: AtomicU64,
+}
+
+impl PageFile for Counted {
+    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        self.file.read_at(buf, offset)
+    }
+
+    fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
+        self.file.write_at(buf, offset)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.file.sync()
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.file.set_len(len)
+    }
+}
+
+#[test]
+fn neighbouring_leaves_are_read_together_and_each_is_verified() {
+    let file = Arc::new(Counted::default());
+    let options = Options {
+        cache_bytes: 0,
+        ..Options::default()
+    };
+    let db = Db::with_checksums(Opening::on(file.clone(), options).unwrap(), None).unwrap();
+    let (bucket, keys) = (write(&db, 0), Vec::from_iter((0..KEYS).step_by(2)));
+    let pages = file.len().unwrap() / 4096;
+    let scan = || bucket.try_scan(None, |_, _| Ok::<_, ()>(()));
+    let walks: [&dyn Fn() -> bool; 3] = [
+        &|| read(&bucket, &keys, 0).is_ok(),
+        &|| scan().is_ok(),
+        &|| db.check().unwrap().is_empty(),
+    ];
+    for walk in walks {
+        file.reads.store(0, Ordering::Relaxed);
+        assert!(walk());
+        let reads = file.reads.load(Ordering::Relaxed);
+        assert!(reads < pages / 8, "{reads} reads for {pages} pages");
+    }
+    // Some of these values are in overflow pages.
+    let content = file.file.content();
+    for n in (1_000..1_040).step_by(2) {
+        let stored = value(n, 0);
+        let place = content.windows(stored.len()).position(|it| it == stored);
+        let place = place.unwrap() as u64;
+        file.write_at(b"?", place).unwrap();
+        assert!(walks.iter().all(|walk| !walk()), "{n}");
+        file.write_at(&stored[..1], place).unwrap();
+    }
 }

@@ -225,3 +225,12 @@ fn a_flood_of_requests_leaves_room_for_other_connections_and_small_requests() {
     drop((flood, others, small, rest));
     assert_eq!(all.usage.requests.get(), 0);
 }
+
+#[test]
+fn lists_that_nobody_reads_do_not_make_the_budget_scarce() {
+    let all = memory();
+    let stopped = [(); 200].map(|()| call(&all));
+    let _kept = stopped.each_ref().map(|it| it.keep(it.list_bytes()));
+    assert!(all.usage.responses.get() > SEND_BUDGET / 8);
+    assert!(!call(&all).is_scarce());
+}

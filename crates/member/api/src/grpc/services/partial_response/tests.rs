@@ -221,6 +221,46 @@ async fn large_values_arrive_whole_while_other_clients_hold_the_budget() {
 }
 
 #[tokio::test]
+async fn pairs_that_are_read_ahead_equal_a_single_read_and_are_counted() {
+    let store = store();
+    let mut txn = store.write();
+    for number in 0..20_000 {
+        let key = format!("k{:05}/", number * 7 % 20_000);
+        txn.put(key.as_bytes(), &vec![b'v'; number % 300], 0, &mut NoLeases);
+    }
+    txn.end();
+    for (limit, share) in [(128 << 20, 16 << 20), (8 << 30, 1 << 30)] {
+        let usage = Arc::<ferrite_node::memory::Usage>::default();
+        let memory = ClientMemory::new(Budget::of(Some(limit)), Arc::clone(&usage));
+        let activity = Arc::new(Activity::new(std::time::Instant::now()));
+        let mut extensions = http::Extensions::new();
+        extensions.insert(memory.connection(&activity, "client".into()).call());
+        for (limit, sort_order, min_mod_revision) in [(0, 0, 0), (9_000, 2, 0), (0, 0, 600)] {
+            let request = RangeRequest {
+                limit,
+                sort_order,
+                min_mod_revision,
+                ..everything()
+            };
+            let response = select(&store, &request).await;
+            let body = response.into_body(Arc::clone(&store), CallBudget::within(&extensions));
+            let (mut body, mut received, mut peak) = (body.expect("a body"), Vec::new(), 0);
+            while let Some(frame) = body.frame().await {
+                received.extend(frame.expect("no error").into_data().unwrap_or_default());
+                peak = peak.max(usage.responses.get());
+            }
+            let whole = kv::range(&store, &request).expect("one read");
+            assert!(
+                received[PREFIX_BYTES..] == whole.encode_to_vec(),
+                "{request:?}"
+            );
+            assert!((256 << 10..share / 4).contains(&peak), "{peak}");
+            assert_eq!(usage.responses.get(), 0);
+        }
+    }
+}
+
+#[tokio::test]
 async fn other_calls_run_between_the_pieces() {
     let store = store();
     let mut turns = 0;
