@@ -4,6 +4,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use ferrite_bolt::{Db, Options};
 use ferrite_mvcc::schema::{BucketKey, Revision};
 use ferrite_proto::mvccpb::KeyValue;
@@ -11,7 +12,6 @@ use ferrite_testkit::Ports;
 use ferrite_testkit::launch::{self, MemberSpec, Process};
 pub use ferrite_testkit::oracle;
 use prost::Message;
-use sha2::{Digest, Sha256};
 
 /// Time limit for every program. It allows for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -252,8 +252,8 @@ pub fn make_database(path: &Path, keys: i64, value_bytes: usize) {
 /// Creates a snapshot file, which is a database followed by its hash.
 pub fn make_snapshot(database: &Path, snapshot: &Path) {
     let mut bytes = std::fs::read(database).expect("the database");
-    let hash = Sha256::digest(&bytes);
-    bytes.write_all(&hash).expect("memory");
+    let hash = digest(&SHA256, &bytes);
+    bytes.write_all(hash.as_ref()).expect("memory");
     std::fs::write(snapshot, bytes).expect("the snapshot");
 }
 

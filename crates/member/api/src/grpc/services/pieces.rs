@@ -153,16 +153,18 @@ impl<'a, T> Pieces<'a, T> {
         };
         let room = room.min(ReadAhead::memory_for(pairs));
         let working = budget.keep_for_work(room);
-        loop {
-            let page = pairs.next_page(from.store, room - ahead.memory());
-            if !ahead.add(page.map_err(from.unreadable)?)
-                || ahead.memory() >= room
-                || pairs.count() == 0
-            {
-                break;
+        // A page may end with a value of any size, which `put_page` sends within the budget.
+        let too_large = loop {
+            let page = pairs.next_page(from.store, LARGE_BYTES);
+            let page = page.map_err(from.unreadable)?;
+            if ahead.memory() + page.stored_bytes() > room {
+                break Some(page);
+            }
+            if !ahead.add(page) || pairs.count() == 0 {
+                break None;
             }
             budget.wait_for_thread().await;
-        }
+        };
         let parts = ahead.parts();
         let fields = Mutex::new(vec![0; ahead.bytes()]);
         let shared = Arc::new((Arc::clone(from.store), ahead, fields));
@@ -177,11 +179,17 @@ impl<'a, T> Pieces<'a, T> {
         }
         let fields = std::mem::take(&mut *shared.2.lock());
         drop((shared, working));
-        let _unsent = budget.keep(fields.len());
+        let unsent = budget.keep(fields.len());
         for piece in fields.chunks(LARGE_BYTES) {
             self.flush().await;
             budget.wait_for_thread().await;
             self.put(piece).await;
+        }
+        drop((fields, unsent));
+        if let Some(page) = too_large {
+            self.flush().await;
+            budget.wait_for_turn().await;
+            self.put_page(from, number, page).await?;
         }
         Ok(true)
     }

@@ -261,6 +261,35 @@ async fn pairs_that_are_read_ahead_equal_a_single_read_and_are_counted() {
 }
 
 #[tokio::test]
+async fn lists_that_begin_together_do_not_read_a_large_value_ahead() {
+    let store = store();
+    let mut txn = store.write();
+    txn.put(b"k", &vec![0; 3 << 20], 0, &mut NoLeases);
+    txn.end();
+    let usage = Arc::<ferrite_node::memory::Usage>::default();
+    let memory = ClientMemory::new(Budget::of(Some(128 << 20)), Arc::clone(&usage));
+    let stopped_clients = (0..40).map(async |_| {
+        let activity = Arc::new(Activity::new(std::time::Instant::now()));
+        let mut extensions = http::Extensions::new();
+        extensions.insert(memory.connection(&activity, "client".into()).call());
+        let response = select(&store, &everything()).await;
+        let body = response.into_body(Arc::clone(&store), CallBudget::within(&extensions));
+        let mut body = body.expect("a body");
+        // The first frame has only the header.
+        for _ in 0..2 {
+            body.frame().await.expect("a frame").expect("no error");
+        }
+        body
+    });
+    let _bodies = futures_util::future::join_all(stopped_clients).await;
+    assert!(
+        usage.responses.get() < 16 << 20,
+        "{}",
+        usage.responses.get()
+    );
+}
+
+#[tokio::test]
 async fn other_calls_run_between_the_pieces() {
     let store = store();
     let mut turns = 0;
