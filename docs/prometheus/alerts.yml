@@ -13,7 +13,7 @@ groups:
   - name: etcd
     rules:
       - alert: EtcdMemberDown
-        expr: up{job=~".*etcd.*"} == 0
+        expr: up{job=~".*etcd.*"} == 0 unless on (job, instance) last_over_time(ferrite_backup_age_seconds[1d])
         for: 10m
         labels:
           severity: warning
@@ -26,6 +26,7 @@ groups:
         expr: |
           count by (job) (up{job=~".*etcd.*"} == 0)
             == on (job) floor((count by (job) (up{job=~".*etcd.*"}) - 1) / 2)
+            and on (job) last_over_time(etcd_server_has_leader{job=~".*etcd.*"}[1d])
         for: 3m
         labels:
           severity: warning
@@ -108,16 +109,31 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: no scrub has ended for three days"
           description: "The member's log says why, unless --scrub-interval switches scrubs off. See recover/healing.md."
+      # A job that has had no member, such as `etcd-backup`, has no quorum to lose.
       - alert: EtcdQuorumLost
         expr: |
           count by (job) (up{job=~".*etcd.*"} == 0)
             > on (job) floor((count by (job) (up{job=~".*etcd.*"}) - 1) / 2)
+            and on (job) last_over_time(etcd_server_has_leader{job=~".*etcd.*"}[1d])
         for: 1m
         labels:
           severity: critical
         annotations:
           summary: "{{ $labels.job }}: no quorum is left"
           description: "{{ $value }} members cannot be scraped; nothing is written. See recover/disaster-recovery.md, \"The quorum is lost\"."
+      # The member `Remote` runs, because another member is connected to it. A member counts itself among its known peers.
+      - alert: EtcdLinkDown
+        expr: |
+          (etcd_network_known_peers{job=~".*etcd.*"} == 1
+            unless on (job, instance, Remote) etcd_network_active_peers == 1
+            unless on (job, instance, Remote) label_replace(etcd_server_id, "Remote", "$1", "server_id", "(.*)"))
+            and on (job, Remote) etcd_network_active_peers == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is not connected to the member {{ $labels.Remote }}, which runs"
+          description: "A restart of another member may stop all writes. `etcdctl check cluster` names the error."
       - alert: EtcdNoLeader
         expr: etcd_server_has_leader{job=~".*etcd.*"} == 0
         for: 1m
@@ -277,8 +293,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the last backup failed"
           description: "`journalctl -u etcd-backup` on that machine says why."
+      # The time of the last trigger is 0 until the timer first runs.
       - alert: EtcdBackupMissing
-        expr: time() - node_systemd_timer_last_trigger_seconds{name="etcd-backup.timer"} > 86400
+        expr: |
+          time() - (node_systemd_timer_last_trigger_seconds{name="etcd-backup.timer"} > 0) > 86400
+            or 86400 + (node_systemd_timer_last_trigger_seconds{name="etcd-backup.timer"} == 0
+              and node_systemd_timer_last_trigger_seconds{name="etcd-backup.timer"} offset 1d)
         for: 10m
         labels:
           severity: warning

@@ -11,6 +11,7 @@ pub mod completion;
 pub mod console;
 pub mod environment;
 pub mod flags;
+pub mod history;
 pub mod key_text;
 pub mod launch;
 pub mod outages;

@@ -282,6 +282,9 @@ impl Shared {
         headers
             .entry(API_VERSION)
             .or_insert(HeaderValue::from_static(crate::API_VERSION));
+        if let Some(agent) = self.config.user_agent {
+            headers.insert(http::header::USER_AGENT, HeaderValue::from_static(agent));
+        }
         if self.config.require_leader {
             headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
         }

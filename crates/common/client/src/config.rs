@@ -51,6 +51,8 @@ pub struct Config {
     pub max_recv_bytes: usize,
     /// Members that know no leader must reject the calls.
     pub require_leader: bool,
+    /// The header `user-agent` of each call.
+    pub user_agent: Option<&'static str>,
     /// An auth token to send with each call.
     pub token: Option<Secret>,
     /// TLS configuration. It is always used for `https://` and `unixs://` (with the system's CAs if this is `None`),
@@ -80,6 +82,7 @@ impl Config {
             max_send_bytes: 2 * 1024 * 1024,
             max_recv_bytes: i32::MAX as usize,
             require_leader: false,
+            user_agent: None,
             token: None,
             tls: None,
             observer: Observer::default(),

@@ -12,10 +12,12 @@ use http_body_util::Empty;
 use crate::connect_error::{ConnectCause, ConnectError};
 use crate::dial::innermost;
 use crate::endpoint::{Endpoint, Security};
-use crate::metrics::PAGE_BYTES_MAX;
 use crate::observer::Observer;
 use crate::probe;
 use crate::socket::{self, Failure};
+
+/// Maximum size of a response in bytes. A typical page of metrics has a few hundred kilobytes.
+const PAGE_BYTES_MAX: usize = 64 << 20;
 
 /// Sends each request on a connection of its own, and returns the response whatever its status.
 #[derive(Clone, Copy, Debug)]

@@ -9,14 +9,7 @@ use ferrite_proto::usage::{Size, UsageTally};
 use prost::Message as _;
 use tonic::{Code, Status};
 
-use crate::{Client, prefix_end};
-
-/// Keys in the first page. It is small, because each value may have more than a megabyte.
-const FIRST_PAGE_KEYS: u64 = 16;
-/// Most keys in a page.
-const PAGE_KEYS_MAX: u64 = 1_000;
-/// The size in bytes that pages are adjusted to.
-const PAGE_BYTES: u64 = 4 << 20;
+use crate::{Client, Pages, prefix_end};
 
 /// What fills the database.
 #[derive(Clone, Debug)]
@@ -57,36 +50,26 @@ async fn read_pages(
     mut tally: UsageTally,
     mut progress: impl FnMut(u64),
 ) -> Result<UsageResponse, Status> {
-    let range_end = prefix_end(tally.prefix());
-    // The smallest key is a zero byte.
-    let mut key = tally.prefix().clone().max(Bytes::from_static(b"\0"));
-    let (mut limit, mut keys) = (FIRST_PAGE_KEYS, 0);
-    loop {
-        let request = RangeRequest {
-            key,
-            range_end: range_end.clone(),
-            limit: limit.cast_signed(),
-            ..RangeRequest::default()
-        };
-        let page = client.kv().range(request).await?.into_inner();
-        let mut bytes = 0;
+    let mut pages = Pages::new(RangeRequest {
+        // The smallest key is a zero byte.
+        key: tally.prefix().clone().max(Bytes::from_static(b"\0")),
+        range_end: prefix_end(tally.prefix()),
+        ..RangeRequest::default()
+    });
+    let (mut keys, mut header) = (0, None);
+    while let Some(page) = pages.next(client).await? {
         for pair in &page.kvs {
             let mut size = Size::default();
             size.add_version(pair.encoded_len() as u64, false);
-            bytes += size.live_bytes;
             tally.add(&pair.key, size);
         }
-        keys += page.kvs.len() as u64;
+        (keys, header) = (keys + page.kvs.len() as u64, page.header);
         progress(keys);
-        let Some(last) = page.kvs.last().filter(|_| page.more) else {
-            return Ok(UsageResponse {
-                header: page.header,
-                ..tally.finish()
-            });
-        };
-        key = [&last.key[..], b"\0"].concat().into();
-        limit = (limit * PAGE_BYTES / bytes.max(1)).clamp(1, PAGE_KEYS_MAX.min(2 * limit));
     }
+    Ok(UsageResponse {
+        header,
+        ..tally.finish()
+    })
 }
 
 /// The load of several members together.

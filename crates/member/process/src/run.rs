@@ -295,7 +295,7 @@ fn bind_ports(config: &Config, subjects: &SignalTargets) -> Result<Ports, RunErr
 
 /// Reports a started node in the metrics and the log.
 fn announce_start(config: &Config, node: &Node) {
-    metrics::set_startup_metrics(node, &config.features, &config.metrics);
+    metrics::set_startup_metrics(node, config);
     tracing::info!(
         "local-member-id" = %hex(node.member_id()),
         "local-server-version" = ETCD_VERSION,

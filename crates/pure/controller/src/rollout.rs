@@ -99,15 +99,17 @@ fn may_vote(pod: &Pod) -> bool {
     !matches!(pod.answer, Some(Answer::Starting(_)))
 }
 
-/// The number of voters that are healthy, and connected to all other healthy ones.
+/// The number of voters that are healthy, and connected to each other.
 fn sound_voters(facts: &Facts, view: &Running) -> usize {
-    let healthy = || facts.pods.values().filter(|it| it.is_healthy());
-    let reporters = || healthy().filter(|it| it.running().and_then(Running::role).is_some());
-    let sound = view.cluster.voters().filter(|voter| {
-        let is_up = facts.ordinal(voter).is_none() || healthy().any(|it| it.member_id == voter.id);
-        is_up && reporters().all(|it| it.member_id == voter.id || it.links.contains(&voter.id))
+    let healthy = |id| (facts.pods.values()).find(|it| it.is_healthy() && it.member_id == id);
+    let voters = view.cluster.voters();
+    let up = voters.filter(|it| facts.ordinal(it).is_none() || healthy(it.id).is_some());
+    let sound = ferrite_diagnosis::connected(up.map(|it| it.id).collect(), |from, to| {
+        healthy(*from).is_some_and(|pod| {
+            pod.running().and_then(Running::role).is_some() && !pod.links.contains(to)
+        })
     });
-    sound.count()
+    sound.len()
 }
 
 /// All voters must be sound, also where the quorum needs fewer. So a bad template takes one member down, and no more.

@@ -51,6 +51,8 @@ macro_rules! cells {
             pub store_writes: MetricVec,
             /// Feature gates: name and stage.
             pub features: MetricVec,
+            /// What a diagnosis needs to know about the flags: name and value.
+            pub settings: MetricVec,
             /// Active alarms, and earlier ones with the value 0: member and type.
             pub alarms: MetricVec,
             /// Requests above a rate of `--limits-file`: rule and mode.
@@ -84,6 +86,7 @@ macro_rules! cells {
                     store_reads: MetricVec::new(SAMPLES_MAX),
                     store_writes: MetricVec::new(SAMPLES_MAX),
                     features: MetricVec::new(SAMPLES_MAX),
+                    settings: MetricVec::new(SAMPLES_MAX),
                     alarms: MetricVec::new(SAMPLES_MAX),
                     limit_waits: MetricVec::new(SAMPLES_MAX),
                     limit_refusals: MetricVec::new(SAMPLES_MAX),
@@ -311,6 +314,10 @@ pub mod on_scrape {
             "1 for each thing that the member waits for. The labels are its state, the reason and the way out.";
         CERTIFICATE_EXPIRY, Gauge, "ferrite_certificate_expiry_timestamp_seconds",
             "For each file of certificates or CAs in use: when the first of its certificates expires, in seconds since 1970.";
+        PEER_UNREACHABLE, Gauge, "ferrite_peer_unreachable",
+            "1 for each member to which this one has no connection. The label reason has the last error.";
+        DISK_FREE, Gauge, "ferrite_disk_free_bytes",
+            "Free space beyond the margin, on the fullest file system of the data directory and the log.";
         IS_WITNESS, Gauge, "ferrite_is_witness",
             "1 on a witness.";
         ONE_COPY, Gauge, "ferrite_writes_have_one_copy",
@@ -576,6 +583,8 @@ mod labelled {
             "1 if the limits file was valid when it was last read. 0 if earlier rules are in force.";
         FEATURES, Gauge, "etcd_server_feature_enabled",
             "Whether or not a feature is enabled. 1 is enabled, 0 is not.";
+        SETTING, Gauge, "ferrite_setting",
+            "1 for each setting that `etcdctl check cluster` judges. The labels are its name and its value.";
         HEALTHCHECK, Gauge, "etcd_server_healthcheck",
             "The result of each kind of healthcheck.";
         HEALTHCHECKS, Counter, "etcd_server_healthchecks_total",
@@ -686,6 +695,7 @@ impl Metrics {
             (&labelled::STORE_READS, &["action"], &self.store_reads),
             (&labelled::STORE_WRITES, &["action"], &self.store_writes),
             (&labelled::FEATURES, &["name", "stage"], &self.features),
+            (&labelled::SETTING, &["name", "value"], &self.settings),
             (
                 &labelled::ALARMS,
                 &["server_id", "alarm_type"],

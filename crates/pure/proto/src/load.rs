@@ -76,8 +76,35 @@ fn rank_keys(rows: &mut Vec<KeyLoad>, limit: usize) {
     rows.shrink_to_fit();
 }
 
+/// Gives the short connections of one program the address `HOST:*`, if there are many. A script opens a connection for each command.
+fn merge_short_connections(rows: &mut [ClientLoad]) {
+    /// A command needs a login and a few calls.
+    const SHORT_REQUESTS: u64 = 4;
+    const MANY: usize = 10;
+    let mut programs: BTreeMap<_, Vec<&mut String>> = BTreeMap::new();
+    for row in rows {
+        let load = row.load.unwrap_or_default();
+        let is_short = load.requests <= SHORT_REQUESTS && load.watchers + load.memory_bytes == 0;
+        if let Some(client) = row.client.as_mut().filter(|_| is_short)
+            && let Some((host, _port)) = client.address.rsplit_once(':')
+        {
+            let program = (format!("{host}:*"), &client.user, &client.user_agent);
+            programs
+                .entry(program)
+                .or_default()
+                .push(&mut client.address);
+        }
+    }
+    for ((any_port, ..), addresses) in programs.into_iter().filter(|it| it.1.len() >= MANY) {
+        addresses
+            .into_iter()
+            .for_each(|it| it.clone_from(&any_port));
+    }
+}
+
 fn rank_clients(rows: &mut Vec<ClientLoad>, limit: usize) {
     let load = |row: &ClientLoad| row.load.unwrap_or_default();
+    merge_short_connections(rows);
     // The heaviest part of a client comes first, and determines its prefix.
     rows.sort_by_key(|row| Reverse(load(row).weight()));
     let mut sums: BTreeMap<_, ClientLoad> = BTreeMap::new();

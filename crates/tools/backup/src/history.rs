@@ -192,6 +192,13 @@ impl History {
         })
     }
 
+    /// The ranges of revisions in the series of a chosen state, in ascending order.
+    #[must_use]
+    pub fn spans_of(&self, chosen: &Chosen) -> Vec<catalog::Span> {
+        let series = self.series_named(&chosen.series);
+        series.map(|it| self.catalog.spans(it)).unwrap_or_default()
+    }
+
     /// Finds a series by the name of its directory.
     #[must_use]
     pub fn series_named(&self, name: &str) -> Option<&Series> {
@@ -442,7 +449,7 @@ impl History {
     }
 
     /// Reads a file with changes. `visit` receives each record with the number of its block.
-    async fn records(
+    pub(crate) async fn records(
         &self,
         catalog::File { path, name }: &catalog::File<ChangesName>,
         mut visit: impl FnMut(usize, Record) -> Result<(), Error>,

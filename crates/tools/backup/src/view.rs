@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use ferrite_client::prefix_end;
 use ferrite_mvcc::schema::{Bucket, BucketKey};
-use ferrite_proto::mvccpb::{KeyValue, event::EventType};
+use ferrite_proto::mvccpb::{Event, KeyValue, event::EventType};
 use prost::Message;
 
-use crate::changes::Record;
+use crate::changes::{self, Record};
 use crate::error::Error;
 use crate::history::{Chosen, History};
 use crate::moment::Moment;
@@ -113,6 +113,53 @@ pub async fn keys_where(
             Ok(())
         })
         .await
+}
+
+/// Visits the changes of the selected keys after a revision, up to the next gap. Each comes with the time at which it has arrived in the backup,
+/// and with its previous value if `wants_previous` is set.
+///
+/// # Errors
+/// The same as for [`keys_at`], or a file with changes is damaged.
+pub async fn changes_after(
+    history: &mut History,
+    start: &Chosen,
+    selection: &Selection,
+    wants_previous: bool,
+    mut visit: impl FnMut(&Event, Option<Moment>),
+) -> Result<(), Error> {
+    let mut keys = match wants_previous {
+        true => Some(keys_at(history, start, selection).await?),
+        false => None,
+    };
+    let series = history.series_named(&start.series);
+    let mut done = start.revision;
+    for file in series
+        .map(|it| it.chain(start.revision))
+        .unwrap_or_default()
+    {
+        let mut clock = None;
+        let records = history.records(file, |_, record| {
+            match record {
+                Record::Time(time) => clock = Some(time),
+                // Files may overlap.
+                Record::Event(mut event) if changes::revision(&event) > done => {
+                    let Some(kv) = event.kv.clone().filter(|kv| selection.has(&kv.key)) else {
+                        return Ok(());
+                    };
+                    event.prev_kv = keys.as_mut().and_then(|keys| match event.r#type() {
+                        EventType::Put => keys.insert(kv.key.clone(), kv),
+                        EventType::Delete => keys.remove(&kv.key),
+                    });
+                    visit(&event, clock);
+                }
+                _ => {}
+            }
+            Ok(())
+        });
+        records.await?;
+        done = file.name.to;
+    }
+    Ok(())
 }
 
 fn entry(at: &[u8], value: &[u8]) -> Result<(bool, KeyValue), String> {

@@ -19,6 +19,7 @@ use hyper::StatusCode;
 use hyper::body::Frame;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 
@@ -130,7 +131,9 @@ async fn unary(
 /// Sends one message and returns the responses, each as a line of JSON. The call ends when the browser disconnects.
 async fn stream(client: &Client, route: Route, json: &[u8]) -> Result<Response, Status> {
     let request = encode(json, route.method.input)?;
-    let requests = tokio_stream::once(request).chain(tokio_stream::pending());
+    // The stream of requests keeps the call open, also after its responses are dropped. So it ends with them.
+    let (sender, queued) = tokio::sync::mpsc::channel(1);
+    let requests = tokio_stream::once(request).chain(ReceiverStream::new(queued));
     let path = PathAndQuery::from_static(route.method.path);
     let responses = grpc(client)
         .streaming(tonic::Request::new(requests), path, RawCodec)
@@ -138,6 +141,7 @@ async fn stream(client: &Client, route: Route, json: &[u8]) -> Result<Response, 
         .into_inner();
     let output = route.method.output;
     let lines = responses.map(move |message| {
+        let _open = &sender;
         let line = match message {
             Ok(message) => to_json(&message, output, JsonTarget::Line)
                 .unwrap_or_else(|e| error_line(Code::Internal.into(), &e.to_string())),

@@ -9,6 +9,7 @@
 mod access;
 mod api;
 mod codec;
+mod findings;
 mod kubernetes;
 mod load;
 mod members;
@@ -31,6 +32,9 @@ use tokio::sync::mpsc;
 use access::Access;
 use members::Members;
 use service::Service;
+
+/// The name under which the client of a console should call the members.
+pub const USER_AGENT: &str = "etcdctl-console";
 
 /// Settings of a [`Console`].
 #[derive(Clone, Debug)]

@@ -47,7 +47,10 @@ pub async fn answer(members: &Members, request: &Value) -> Result<Value, Status>
         }
     }
     let answered = responses.len();
-    let all = merge_loads(responses, ROWS);
+    let mut all = merge_loads(responses, ROWS);
+    // The page asks every two seconds. On a quiet cluster, that would hide the clients that the user looks for.
+    let is_console = |client: &ferritepb::Client| client.user_agent == crate::USER_AGENT;
+    (all.load.clients).sort_by_key(|row| row.client.as_ref().is_some_and(is_console));
     let figures = |load: Option<Load>| figures(load.unwrap_or_default(), all.load.covered_millis);
     let key =
         |row: &KeyLoad| json!({"name": STANDARD.encode(&row.name), "load": figures(row.load)});

@@ -3,15 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
+use ferrite_client::http1::Http1;
 use ferrite_client::status_reader::{find, members_with_data, read_all};
+use ferrite_client::tls::ClientTls;
 use ferrite_client::{Client, Status, is_local_deadline, metrics, pb};
 use futures_util::future::join_all;
-use http_body_util::{BodyExt, Limited};
-use hyper::{Request, StatusCode};
 use parking_lot::Mutex;
-use tonic::body::Body;
-use tower_service::Service as _;
 
 /// Time limit for a call to one member. The member may have stopped.
 pub const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -86,7 +83,11 @@ impl Members {
         self.client.known_members().await
     }
 
-    async fn connect(&self, member: pb::Member) -> Result<Member, Status> {
+    /// Finds the address at which a listed member responds.
+    ///
+    /// # Errors
+    /// It does not respond.
+    pub async fn connect(&self, member: pb::Member) -> Result<Member, Status> {
         let id = member.id;
         if let Some(member) = self.known.lock().get(&id) {
             return Ok(member.clone());
@@ -122,48 +123,15 @@ impl Member {
     ///
     /// # Errors
     /// The page is not available.
-    pub async fn metrics(&self, names: &[&str]) -> Result<String, Status> {
-        let plain = match ferrite_net::url::split_target(&self.endpoint) {
-            (Some("http"), address) => Some(address),
-            (None, address) if self.client.channel().config().tls.is_none() => Some(address),
-            _ => None,
-        };
-        let page = match plain {
-            Some(address) => plain_page(address.trim_end_matches('/')).await?,
-            None => self.page_over_tls().await?,
-        };
-        let page = String::from_utf8_lossy(&page);
+    pub async fn metrics(&self, names: &[&str], tls: Option<&ClientTls>) -> Result<String, Status> {
+        let timeout = MEMBER_TIMEOUT;
+        let page = metrics::page(Http1 { tls, timeout }, &self.endpoint).await;
+        let page = page.map_err(unavailable)?;
         let wanted = page.lines().filter(|line| {
             let name = line.split(['{', ' ']).next().unwrap_or_default();
             names.contains(&name)
         });
         Ok(wanted.flat_map(|line| [line, "\n"]).collect())
-    }
-
-    /// Over TLS, a member serves the metrics on the HTTP/2 connection that gRPC uses.
-    async fn page_over_tls(&self) -> Result<Bytes, Status> {
-        let request = Request::get(metrics::PATH).body(Body::empty());
-        let request = request.map_err(|e| Status::internal(e.to_string()))?;
-        let response = self.client.channel().clone().call(request).await?;
-        check_status(response.status())?;
-        let page = Limited::new(response.into_body(), metrics::PAGE_BYTES_MAX);
-        Ok(page.collect().await.map_err(unavailable)?.to_bytes())
-    }
-}
-
-/// Without TLS, etcd serves the metrics over HTTP/1 only.
-async fn plain_page(address: &str) -> Result<Bytes, Status> {
-    let response = metrics::fetch(address, false, None)
-        .await
-        .map_err(unavailable)?;
-    check_status(response.status())?;
-    Ok(response.into_body())
-}
-
-fn check_status(status: StatusCode) -> Result<(), Status> {
-    match status {
-        StatusCode::OK => Ok(()),
-        _ => Err(unavailable(format!("no metrics: HTTP status {status}"))),
     }
 }
 

@@ -14,7 +14,7 @@ use crate::Options;
 use crate::access::{Access, Admission};
 use crate::api::{self, Response};
 use crate::members::{MEMBER_TIMEOUT, Members};
-use crate::{kubernetes, load, page, usage, waits};
+use crate::{findings, kubernetes, load, page, usage, waits};
 
 /// Maximum size of a request in bytes. It is large enough for etcd's largest request in base64.
 const REQUEST_BYTES_MAX: usize = 16 << 20;
@@ -103,6 +103,7 @@ impl Service {
         let request: Value = serde_json::from_slice(&read(body).await?)
             .map_err(|e| Status::invalid_argument(format!("the request is not JSON: {e}")))?;
         let response = match name {
+            "findings" => findings::answer(&self.members, &self.options).await?,
             "kubernetes/object" => kubernetes::object(&request)?,
             "kubernetes/titles" => kubernetes::titles(&request)?,
             "load" => load::answer(&self.members, &request).await?,
@@ -140,9 +141,9 @@ impl Service {
             .collect();
         let page = async {
             let member = self.members.find(id).await?;
-            tokio::time::timeout(MEMBER_TIMEOUT, member.metrics(&names))
+            member
+                .metrics(&names, self.options.http_tls.as_deref())
                 .await
-                .unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
         };
         match page.await {
             Ok(page) => text(StatusCode::OK, page),

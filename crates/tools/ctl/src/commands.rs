@@ -8,9 +8,9 @@ use ferrite_cli::flags::{Flag, flag, switch, text};
 use ferrite_cli::program::{Invocation, Program};
 
 use crate::cmd::{
-    auth, check, complete, console, context, downgrade, drill, du, elect, endpoint, init, kv,
-    lease, lock, maintenance, member, mirror, orders, playground, role, secret, snapshot, top, txn,
-    user, watch,
+    auth, check, complete, console, context, downgrade, drill, du, elect, endpoint, export,
+    history, init, kv, lease, lock, maintenance, member, mirror, orders, playground, role, secret,
+    snapshot, top, txn, user, watch,
 };
 use crate::exit::Failure;
 use crate::flags::{CONSISTENCY, DEL, GET, GLOBAL, PUT, WATCH};
@@ -350,7 +350,44 @@ static COMMANDS: &[Command<Run>] = &[
     Command::group("auth", AUTH, "Turns authentication on and off").heading(AUTHENTICATION),
     Command::group("user", USER, "Users").heading(AUTHENTICATION),
     Command::group("role", ROLE, "Roles").heading(AUTHENTICATION),
-    Command::group("check", CHECK, "Checks of performance").heading(UTILITY),
+    Command::group("check", CHECK, "Checks of safety and performance").heading(UTILITY),
+    command(
+        "history",
+        run!(history::run),
+        "Prints each change of a key since the last compaction",
+    )
+    .usage("[options] <key>")
+    .heading(KEY_VALUE)
+    .extension()
+    .flags(&[ferrite_cli::history::DIFF, ferrite_cli::history::PREFIX])
+    .examples(&[
+        ("What happened to a key", "etcdctl history app/config --diff"),
+        ("All changes below a prefix", "etcdctl history app/ --prefix -w json"),
+    ]),
+    command(
+        "export",
+        run!(export::export),
+        "Prints keys and their values at one revision, as text for \"import\"",
+    )
+    .usage("[options] <key>")
+    .heading(KEY_VALUE)
+    .extension()
+    .flags(&[
+        ferrite_cli::history::PREFIX,
+        flag("rev", Int, "0", "the revision to read; 0 is the latest"),
+    ])
+    .examples(&[("Save a prefix", "etcdctl export app/ --prefix > app.txt")]),
+    command(
+        "import",
+        run!(export::import),
+        "Writes the keys of an export from standard input",
+    )
+    .usage("[options]")
+    .heading(KEY_VALUE)
+    .extension()
+    .long_help("The whole input is checked before the first write. No key is deleted.")
+    .flags(&[switch("dry-run", "print the keys that would differ, and change nothing")])
+    .examples(&[("Load a file", "etcdctl import < app.txt")]),
     command(
         "du",
         run!(du::run),
@@ -359,7 +396,7 @@ static COMMANDS: &[Command<Run>] = &[
     .usage("[options] [prefix]")
     .heading(MAINTENANCE)
     .extension()
-    .long_help("LIVE is the size of the current values with their keys. HISTORY is that of older versions and deletions,\nwhich a compaction removes. With authentication the command needs the role root. A member of etcd does not\ntell its history, and has to send all values under the prefix.")
+    .long_help("LIVE is the size of the current values with their keys. HISTORY is that of older versions and deletions,\nwhich a compaction removes. With authentication the user must be allowed to read the prefix. A member of etcd does not\ntell its history, and has to send all values under the prefix.")
     .flags(&ferrite_cli::usage::FLAGS)
     .examples(&[
         ("What fills the database", "etcdctl du"),
@@ -946,6 +983,24 @@ static ROLE: &[Command<Run>] = &[
 ];
 
 static CHECK: &[Command<Run>] = &[
+    command(
+        "cluster",
+        run!(check::cluster),
+        "Tells whether the cluster is safe, or whether a member may stop",
+    )
+    .usage("[options]")
+    .extension()
+    .long_help("Each finding has its cause and its remedy, and the worst comes first. The exit status is 1 if a finding\nis critical or a warning. With --without, it is 1 if that member may not stop now. The command changes\nnothing, and needs no quorum.")
+    .flags(&[flag(
+        "without",
+        Text,
+        "",
+        "the name or ID of a member; tell only whether it may stop now",
+    )])
+    .examples(&[
+        ("Check the state and the set-up", "etcdctl check cluster"),
+        ("Ask before a restart", "etcdctl check cluster --without etcd-01"),
+    ]),
     command(
         "perf",
         run!(check::perf),

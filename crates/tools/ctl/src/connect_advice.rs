@@ -55,6 +55,17 @@ fn detail<'a>(reason: &'a str, prefix: &str) -> &'a str {
     detail.trim_end_matches('"')
 }
 
+/// Describes why a member did not answer.
+pub fn reason(status: &ferrite_client::Status) -> String {
+    match ferrite_client::connect_errors(status) {
+        [] => ferrite_client::describe(status),
+        errors => {
+            let lines: Vec<String> = errors.iter().map(explain).collect();
+            lines.join("; ")
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::detail;

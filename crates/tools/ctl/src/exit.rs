@@ -2,6 +2,7 @@
 
 use ferrite_cli::program::UsageError;
 use ferrite_client::ConnectError;
+use ferrite_client::contexts::ContextError;
 
 use crate::connect_advice::explain;
 
@@ -95,6 +96,15 @@ impl From<ferrite_client::ConfigError> for Failure {
                 Self::new(BAD_CONNECTION, error.to_string())
             }
             error => Self::args(error.to_string()),
+        }
+    }
+}
+
+impl From<ContextError> for Failure {
+    fn from(error: ContextError) -> Self {
+        match error {
+            ContextError::File(text) => Self::new(ERROR, text),
+            ContextError::Value(text) => Self::args(text),
         }
     }
 }

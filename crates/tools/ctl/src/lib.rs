@@ -9,17 +9,15 @@ mod cmd;
 mod commands;
 mod concurrency;
 mod connect_advice;
-mod diagnosis;
 mod env;
 mod exit;
 mod flags;
 
 use ferrite_cli::go_text;
 mod console;
-mod contexts;
+use ferrite_client::contexts;
 mod help;
 mod key_input;
-mod metrics;
 mod output;
 mod process_tree;
 mod prompt;

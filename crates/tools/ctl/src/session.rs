@@ -156,6 +156,15 @@ impl Session {
         self.connect_all(self.patient_config()).await
     }
 
+    /// Connects to all endpoints under a name, which tells this program apart in the members' load.
+    pub async fn named_client(&self, user_agent: &'static str) -> Result<Client, Failure> {
+        let config = Config {
+            user_agent: Some(user_agent),
+            ..self.base.clone()
+        };
+        self.connect_all(config).await
+    }
+
     /// Like [`Session::patient_client`], for one endpoint.
     pub async fn patient_client_at(&self, endpoint: &str) -> Result<Client, Failure> {
         let endpoints = vec![endpoint.to_owned()];

@@ -18,7 +18,8 @@ use crate::commands::ETCDCTL;
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::go_text::parse_duration;
-use crate::witness::{self, Witness};
+use crate::witness;
+use ferrite_diagnosis::Witness;
 use grammar::CommandLine;
 pub use grammar::accepts;
 

@@ -261,6 +261,17 @@ static BACKUP: &[Command<Run>] = &[
         "etcdutl backup diff /var/lib/etcd-backup-run --prefix app/ --from 1h",
     )]),
     command(
+        "history",
+        |call| backup::run(BackupCommand::History, call),
+        "Prints each saved change of a key, with its time",
+    )
+    .usage("<location> <key> [options]")
+    .flags(&backup::flags::HISTORY)
+    .examples(&[(
+        "When and how a key changed",
+        "etcdutl backup history /var/lib/etcd-backup-run app/config --diff",
+    )]),
+    command(
         "get",
         |call| backup::run(BackupCommand::Get, call),
         "Prints keys as they were, without restoring anything",

@@ -69,6 +69,72 @@ async fn undo_restores_a_deleted_prefix_and_keeps_newer_writes() {
     assert_eq!(run.terminate().await.code(), Some(0));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn history_has_compacted_changes_and_undo_takes_a_context() {
+    let (cluster, client) = one_member().await;
+    put(&client, "app/a", "1").await;
+    put(&client, "app/b", "2").await;
+    let backup = Backup::of(&cluster);
+    let _run = backup.start().await;
+    let before = put(&client, "app/c", "3").await;
+    delete(&client, "app/").await;
+    put(&client, "app/a", "new").await;
+    let revision = put(&client, "app/d", "4").await;
+    backup.saved(revision).await;
+    let request = pb::CompactionRequest {
+        revision,
+        physical: true,
+    };
+    client.kv().compact(request).await.expect("a compaction");
+
+    let history = backup.ok("history", &["app/a", "--diff"]);
+    let lines: Vec<&str> = history.lines().collect();
+    let ends = [
+        " UTC  delete  app/a",
+        "  - 1",
+        " UTC  create  app/a",
+        "  + new",
+    ];
+    assert!(
+        lines.len() == 4
+            && lines
+                .iter()
+                .zip(ends)
+                .all(|(line, end)| line.ends_with(end)),
+        "{history}"
+    );
+    let all = backup.ok("history", &["app/", "--prefix", "-w", "json"]);
+    let first: Value = serde_json::from_str(all.lines().next().expect("a line")).expect("JSON");
+    assert_eq!(
+        (all.lines().count(), &first["revision"]),
+        (6, &before.into()),
+        "{all}"
+    );
+
+    let config = backup.scratch("config");
+    let variable = format!("XDG_CONFIG_HOME={config}");
+    let etcdctl = ferrite_testkit::ferrite_program("etcdctl")
+        .display()
+        .to_string();
+    let add = [
+        &variable[..],
+        &etcdctl,
+        "context",
+        "add",
+        "prod",
+        "--endpoints",
+        &backup.endpoints,
+    ];
+    assert_eq!(
+        ferrite_testkit::run("/usr/bin/env".as_ref(), &add, WAIT_TIMEOUT).code(),
+        Some(0)
+    );
+    let named =
+        Backup::of(&cluster).at(&backup.place, vec![("XDG_CONFIG_HOME".to_owned(), config)]);
+    let unchanged = named.ok("undo", &["--prefix=app/", "--at=now", "--context=prod"]);
+    assert!(unchanged.contains("nothing to put back"), "{unchanged}");
+}
+
 /// While `backup run` saves changes, it replaces small files by a larger one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_is_replaced_during_a_read_is_found_again() {

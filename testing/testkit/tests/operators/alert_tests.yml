@@ -271,3 +271,76 @@ tests:
         eval_time: 75m
         exp_samples:
           - { labels: '{alertname="EtcdCertificateEndsSoon", instance="b"}', value: 1 }
+  - name: a stopped backup in a job whose name has etcd
+    interval: 1m
+    input_series:
+      - series: ferrite_backup_age_seconds{job="etcd-backup", instance="a"}
+        values: 1x5 stale
+      - series: up{job="etcd-backup", instance="a"}
+        values: 1x5 0x25
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 25m
+        exp_samples:
+          - { labels: '{alertname="EtcdBackupStopped", instance="a"}', value: 1 }
+  - name: the only member stops
+    interval: 1m
+    input_series:
+      - series: etcd_server_has_leader{job="etcd", instance="a"}
+        values: 1x5 stale
+      - series: up{job="etcd", instance="a"}
+        values: 1x5 0x15
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="EtcdQuorumLost"}', value: 1 }
+  - name: a timer is enabled, and never runs
+    interval: 5m
+    input_series:
+      - series: node_systemd_timer_last_trigger_seconds{name="etcd-backup.timer", instance="a"}
+        values: _x300 0x320
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 31h
+        exp_samples: []
+      - expr: *firing
+        eval_time: 50h
+        exp_samples:
+          - { labels: '{alertname="EtcdBackupMissing", instance="a"}', value: 1 }
+  - name: a link between two followers breaks, and a fourth member is down
+    interval: 1m
+    input_series:
+      - series: etcd_server_id{job="etcd", instance="a", server_id="a"}
+        values: 1x20
+      - series: etcd_network_known_peers{job="etcd", instance="a", Remote="a"}
+        values: 1x20
+      - series: etcd_network_known_peers{job="etcd", instance="a", Remote="b"}
+        values: 1x20
+      - series: etcd_network_known_peers{job="etcd", instance="a", Remote="c"}
+        values: 1x20
+      - series: etcd_network_known_peers{job="etcd", instance="a", Remote="d"}
+        values: 1x20
+      - series: etcd_network_active_peers{job="etcd", instance="a", Remote="b"}
+        values: 1x20
+      - series: etcd_network_active_peers{job="etcd", instance="a", Remote="c"}
+        values: 1x20
+      - series: etcd_server_id{job="etcd", instance="b", server_id="b"}
+        values: 1x20
+      - series: etcd_network_known_peers{job="etcd", instance="b", Remote="a"}
+        values: 1x20
+      - series: etcd_network_known_peers{job="etcd", instance="b", Remote="b"}
+        values: 1x20
+      - series: etcd_network_known_peers{job="etcd", instance="b", Remote="c"}
+        values: 1x20
+      - series: etcd_network_known_peers{job="etcd", instance="b", Remote="d"}
+        values: 1x20
+      - series: etcd_network_active_peers{job="etcd", instance="b", Remote="a"}
+        values: 1x20
+      - series: etcd_network_active_peers{job="etcd", instance="b", Remote="c"}
+        values: 1x8 0x12
+    promql_expr_test:
+      - expr: count by (instance, Remote) (ALERTS{alertname="EtcdLinkDown", alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - { labels: '{instance="b", Remote="c"}', value: 1 }

@@ -35,6 +35,8 @@ pub struct FreeSpace {
     volumes: Mutex<Vec<Volume>>,
     /// The bytes that clients may add until the next measurement.
     budget: AtomicU64,
+    /// The result of the last measurement, or [`UNLIMITED`].
+    free: AtomicU64,
     is_low: AtomicBool,
     waiting_writes: AtomicUsize,
     is_stopping: AtomicBool,
@@ -45,6 +47,7 @@ impl FreeSpace {
         Arc::new(FreeSpace {
             volumes: Mutex::new(volumes),
             budget: UNLIMITED.into(),
+            free: UNLIMITED.into(),
             is_low: false.into(),
             waiting_writes: 0.into(),
             is_stopping: false.into(),
@@ -57,6 +60,7 @@ impl FreeSpace {
         let free = (self.volumes.lock().iter_mut())
             .filter_map(|volume| volume.measure(is_only_voter))
             .min();
+        self.free.store(free.unwrap_or(UNLIMITED), Relaxed);
         self.is_low.store(free == Some(0), Relaxed);
         let budget =
             (free.filter(|_| is_only_voter)).map(|free| (free / COPIES).saturating_sub(unwritten));
@@ -72,6 +76,11 @@ impl FreeSpace {
             self.is_low.store(true, Relaxed);
         }
         is_admitted
+    }
+
+    /// The bytes that were free beyond the margin at the last measurement, if the system reports a size.
+    pub fn free_bytes(&self) -> Option<u64> {
+        Some(self.free.load(Relaxed)).filter(|bytes| *bytes != UNLIMITED)
     }
 
     /// How full the disk is.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ferrite_client::http1::Http1;
 use ferrite_client::metrics;
 use ferrite_net::url::split_target;
 use ferrite_tls::ClientTls;
@@ -19,14 +20,13 @@ pub(super) async fn fetch(
     encrypted: bool,
     tls: Option<&ClientTls>,
 ) -> Result<Bytes, String> {
-    let (encrypted, address) = match split_target(endpoint) {
-        (Some("https"), address) => (true, address),
-        (Some("http"), address) => (false, address),
+    let url = match split_target(endpoint) {
+        (Some("http" | "https"), _) => endpoint.to_owned(),
         (Some(scheme), _) => return Err(format!("no metrics are fetched by {scheme}://")),
-        (None, address) => (encrypted, address),
+        (None, address) if encrypted => format!("https://{address}"),
+        (None, address) => format!("http://{address}"),
     };
-    let page = metrics::fetch(address.trim_end_matches('/'), encrypted, tls);
-    let page = tokio::time::timeout(FETCH_TIMEOUT, page).await;
-    let page = page.map_err(|_| "no answer in time")?;
+    let timeout = FETCH_TIMEOUT;
+    let page = Http1 { tls, timeout }.get(&url, metrics::PATH).await;
     Ok(page.map_err(|error| error.to_string())?.into_body())
 }

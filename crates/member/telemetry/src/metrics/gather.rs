@@ -144,6 +144,9 @@ fn member(node: &Node, page: &mut MetricFamilies) {
     // -1 means no quota, as on the command line.
     let quota = node.config().quota_bytes.map_or(-1.0, |bytes| bytes as f64);
     plain(page, &on_scrape::QUOTA, quota);
+    if let Some(bytes) = node.free_space().free_bytes() {
+        plain(page, &on_scrape::DISK_FREE, bytes as f64);
+    }
     let one = |page: &mut MetricFamilies, family, name, value: &str| {
         page.number(family, &[(name, Cow::Borrowed(value))], 1.0);
     };
@@ -254,6 +257,10 @@ fn peers(node: &Node, page: &mut MetricFamilies) {
     let local = hex(node.member_id());
     for member in &members {
         peer(page, &local, member);
+        if let Some(reason) = node.transport().last_error(member.id) {
+            let labels = [("Remote", hex(member.id).into()), ("reason", reason.into())];
+            page.number(&on_scrape::PEER_UNREACHABLE, &labels, 1.0);
+        }
     }
     if unknown_received_failures > 0 {
         let labels = [("From", Cow::Borrowed("unknown"))];

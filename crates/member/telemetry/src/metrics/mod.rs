@@ -8,14 +8,15 @@ mod format;
 mod gather;
 mod process;
 mod respond;
+mod settings;
 
-use ferrite_settings::METRICS_EXTENSIVE;
+use ferrite_settings::{Config, METRICS_EXTENSIVE};
 use std::time::{Duration, Instant};
 
 use ferrite_metrics::Operation;
 use ferrite_node::Node;
 
-use ferrite_settings::feature_gates::{Features, GATES};
+use ferrite_settings::feature_gates::GATES;
 
 pub use certificates::report_expiry;
 pub use gather::{gather, gather_before_start, gather_witness};
@@ -26,13 +27,16 @@ pub use respond::{respond, respond_with};
 pub const PATH: &str = "/metrics";
 
 /// Sets the metrics that do not change after the start.
-pub fn set_startup_metrics(node: &Node, features: &Features, level: &str) {
+pub fn set_startup_metrics(node: &Node, config: &Config) {
     let metrics = node.metrics();
-    if level == METRICS_EXTENSIVE {
+    for (name, value) in settings::of(config) {
+        metrics.settings.set(&[name, &value], 1);
+    }
+    if config.metrics == METRICS_EXTENSIVE {
         metrics.calls.enable_latency();
     }
     for spec in GATES {
-        let on = features.enabled(spec.gate);
+        let on = config.features.enabled(spec.gate);
         metrics
             .features
             .set(&[spec.name, spec.stage.name()], on.into());

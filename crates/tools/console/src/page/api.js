@@ -2,15 +2,24 @@
 
 import { fromBase64, toBase64 } from "./bytes.js";
 
+const NO_USER = "etcdserver: user name is empty";
+const EXPLANATIONS = new Map([
+  ["context deadline exceeded", "The cluster did not answer in time."],
+  [NO_USER, "Authentication is enabled. Start etcdctl console again with --user."],
+]);
+
 /** An error of etcd or of the connection to it. `code` is the gRPC status code. */
 export class ApiError extends Error {
   constructor(code, message) {
-    super(message === "context deadline exceeded" ? "The cluster did not answer in time." : message.replace(/^rpc error: code = \w+ desc = /, ""));
+    const text = message.replace(/^rpc error: code = \w+ desc = /, "");
+    super(EXPLANATIONS.get(text) ?? text);
     this.code = code;
+    /** Whether the cluster wants a user, and the console has none. */
+    this.anonymous = text === NO_USER;
   }
 
   get denied() {
-    return this.code === 7 || this.code === 16;
+    return this.code === 7 || this.code === 16 || this.anonymous;
   }
 
   get unimplemented() {
@@ -52,8 +61,8 @@ export async function call(method, body = {}, member = undefined) {
 /** Requests something that the local process computes. */
 export const compute = (name, body, signal = undefined) => send(`console/${name}`, body, { signal }).then((response) => response.json());
 
-/** Whether the cluster has no quorum, so that only serializable reads succeed. The sampler updates it. */
-export const quorum = { lost: false };
+/** Whether the cluster has no quorum, so that only serializable reads succeed. The sampler updates it, and resolves `known` with its first sample. */
+export const quorum = { lost: false, known: Promise.withResolvers() };
 
 export const session = await send("session").then((response) => response.json());
 
@@ -87,10 +96,17 @@ function readable(kv) {
   };
 }
 
+/** Reads through the quorum. A page that has just been opened may find out meanwhile that there is none. It then reads from one member. */
+function readOrFallBack(body) {
+  const read = call("kv/range", body);
+  const decided = quorum.known.promise.then(() => (quorum.lost ? call("kv/range", { ...body, serializable: true }) : read));
+  return Promise.any([read, decided]).catch(({ errors }) => Promise.reject(errors.at(-1)));
+}
+
 /** Reads the keys in `[key, end)`, or one key if there is no `end`. */
 export async function range(key, end, options = {}) {
   const body = { key: toBase64(key || "\0"), serializable: quorum.lost, ...(end === undefined ? {} : { range_end: toBase64(end) }), ...options };
-  const answer = await call("kv/range", body);
+  const answer = await (body.serializable ? call("kv/range", body) : readOrFallBack(body));
   return {
     kvs: (answer.kvs ?? []).map(readable),
     more: answer.more === true,

@@ -1,8 +1,8 @@
 // The frame of the page: navigation, a one-word status of the cluster, and keyboard shortcuts.
 
 import { session } from "./api.js";
+import { hasDraft, mayLeave } from "./draft.js";
 import { h, update } from "./dom.js";
-import { problems } from "./health.js";
 import { latest, onSample, run } from "./sampler.js";
 import * as access from "./access.js";
 import * as cluster from "./cluster.js";
@@ -54,7 +54,7 @@ function theme(name) {
 }
 
 onSample((sample) => {
-  const [worst] = problems(sample);
+  const [worst] = sample.problems;
   const kind = worst?.severity ?? "good";
   const text = { good: "healthy", warn: "needs attention", bad: "in trouble" }[kind];
   update(health, h("a", { href: "#cluster", class: `health ${kind}`, title: worst?.text }, text));
@@ -63,7 +63,14 @@ onSample((sample) => {
 document.getElementById("theme").addEventListener("click", () => {
   theme(THEMES[(THEMES.indexOf(document.documentElement.dataset.theme) + 1) % THEMES.length]);
 });
-addEventListener("hashchange", route);
+addEventListener("hashchange", async ({ oldURL, newURL }) => {
+  if (hasDraft()) {
+    history.replaceState(null, "", oldURL);
+    if (!await mayLeave()) return;
+    history.replaceState(null, "", newURL);
+  }
+  route();
+});
 addEventListener("keydown", (event) => {
   const target = /** @type {Element} */ (event.target);
   const link = links[Number(event.key) - 1];

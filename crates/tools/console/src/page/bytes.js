@@ -23,13 +23,16 @@ export function toText(bytes) {
   }
 }
 
-const printable = (text) => text.replace(/[\u0000-\u001f\u007f-\u009f\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff]/g,
-  (c) => (c.charCodeAt(0) < 256 ? `\\x${c.charCodeAt(0).toString(16).padStart(2, "0")}` : `\\u${c.charCodeAt(0).toString(16)}`));
+const escaped = (bytes) => bytes.replace(/[^]/g, (c) => `\\x${c.charCodeAt(0).toString(16).padStart(2, "0")}`);
 
-/** Returns printable text. Bytes that are not text and invisible characters are escaped. */
+/** What would not be seen, or would be taken for something else: controls, unusual spaces, spaces at an edge or in a row, and `\x`. */
+const UNCLEAR = /[\p{C}\p{Default_Ignorable_Code_Point}]|[^\S ]|(?<=^|[ /]) | (?=$|[ /])|\\(?=x[0-9a-fA-F]{2})/gu;
+
+/** Returns printable text, which `parse` turns into the same bytes. So different keys look different. */
 export function show(bytes) {
   const text = toText(bytes);
-  return text !== undefined ? printable(text) : printable(bytes).replace(/[\u00a0-\u00ff]/g, (c) => `\\x${c.charCodeAt(0).toString(16)}`);
+  if (text !== undefined) return text.replace(UNCLEAR, (c) => escaped(fromText(c)));
+  return bytes.replace(new RegExp(`${UNCLEAR.source}|[\\x80-\\xff]`, "gu"), escaped);
 }
 
 /** Parses a key that the user typed. `\xNN` is a byte. */

@@ -1,7 +1,6 @@
 // The view of the cluster: problems, charts and members.
 
 import { h, hex, meter, note, number, short, size, svg, time, update } from "./dom.js";
-import { problems, waitsOf } from "./health.js";
 import { GAP, latest, onSample, samples } from "./sampler.js";
 
 /** Smaller differences between members are not shown: the members respond at slightly different times. */
@@ -46,13 +45,9 @@ function figure(title, unit, name, floor, help) {
 const problem = ({ severity, text }) => h("p", { class: `problem ${severity}` }, text);
 
 function headline(sample) {
-  if (sample.error && sample.members.every((member) => !member.status)) {
-    return [h("p", { class: "problem bad" }, `The cluster cannot be reached: ${sample.error.message}`), waitsOf(sample.endpoints).map(problem)];
-  }
-  const found = problems(sample);
-  if (found.length > 0) return found.map(problem);
+  if (sample.problems.some(({ severity }) => severity !== "good")) return sample.problems.map(problem);
   const count = sample.members.length + sample.witnesses.filter((witness) => witness.connected).length;
-  return [h("p", { class: "problem good" }, count === 1 ? "The member answers. It is the only one: its loss stops the cluster." : `All ${count} members answer, and nothing is wrong.`)];
+  return [h("p", { class: "problem good" }, count === 1 ? "The member answers. It is the only one: its loss stops the cluster." : `All ${count} members answer, and nothing is wrong.`), sample.problems.map(problem)];
 }
 
 function leaderLine({ leader, members }) {
@@ -65,6 +60,7 @@ function leaderLine({ leader, members }) {
 
 function role(member, leader) {
   if (!member.started) return ["not started", "warn"];
+  if (!member.status && member.refusal) return ["refuses this user", "warn"];
   if (!member.status) return [member.waits.length > 0 ? "waits" : "no answer", "bad"];
   if (member.id === leader?.id) return ["leader", "lead"];
   return member.learner ? ["learner", "warn"] : ["follower", ""];

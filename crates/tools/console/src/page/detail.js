@@ -4,6 +4,7 @@ import { range, session } from "./api.js";
 import { show as text, toPath } from "./bytes.js";
 import { compare as difference } from "./compare.js";
 import { h, hex, note, number, size } from "./dom.js";
+import { leaving } from "./draft.js";
 import { deletions, previous } from "./history.js";
 import { read } from "./value.js";
 import { deleteKey, editor } from "./write.js";
@@ -19,6 +20,8 @@ let preferred;
 export async function show(place, key, changed) {
   const token = Symbol(key);
   place.token = token;
+  // Until the answer, the pane must not offer the actions of another key.
+  place.replaceChildren(heading(key));
   let answer;
   try {
     answer = await range(key);
@@ -51,12 +54,13 @@ function absent(place, key, revision) {
 }
 
 function present(place, kv, changed) {
-  const reload = () => show(place, kv.key, changed);
+  // A slow save may end after the user has opened another key.
+  const reload = () => body.isConnected && show(place, kv.key, changed);
   const body = h("div", { class: "value-place" });
   const actions = [
-    h("button", { type: "button", onclick: reload, title: "Read the key again" }, "Reload"),
+    h("button", { type: "button", onclick: leaving(reload), title: "Read the key again" }, "Reload"),
     h("a", { class: "button", href: `#live/${toPath(kv.key)}` }, "Watch"),
-    session.write && h("button", { type: "button", onclick: () => body.replaceChildren(editor(kv, reload)) }, "Edit"),
+    session.write && h("button", { type: "button", onclick: leaving(() => body.replaceChildren(editor(kv, reload))) }, "Edit"),
     session.write && h("button", { type: "button", class: "danger", onclick: () => deleteKey(kv, () => { reload(); changed(); }) }, "Delete"),
   ];
   const fact = (title, value) => h("div", {}, h("dt", {}, title), h("dd", {}, value));

@@ -96,6 +96,7 @@ export function navigate(path) {
   view.classList.toggle("open", key !== "");
   tree.select(key);
   if (key === "") {
+    pane.token = undefined;
     pane.replaceChildren(note("Select a key to see its value. Arrow keys move through the tree, Enter opens."));
     return true;
   }

@@ -1,47 +1,50 @@
 // The view of leases and their keys. It also shows locks and elections, which use leases.
 
-import { call, range } from "./api.js";
-import { fromBase64, prefixEnd, show as text, toPath } from "./bytes.js";
-import { duration, h, hex, note, number, plural } from "./dom.js";
-import { summaries } from "./value.js";
+import { call } from "./api.js";
+import { fromBase64 } from "./bytes.js";
+import { duration, h, hex, note, number, plural, update } from "./dom.js";
+import { link, lockRow, prefixesOf } from "./locks.js";
 
-/** Number of leases that are requested at once. */
+/** Number of leases that are requested at once, and that are listed at first. */
 const PAGE = 100;
+/** Number of leases that are searched for locks at first. */
+const SEARCHED = 1000;
 /** Maximum number of keys that are shown for a lease. */
 const KEYS = 20;
+/** Shortest pause between two readings, in milliseconds. */
+const INTERVAL = 2000;
+/** The pause is at least this multiple of a reading's duration, so that many leases do not keep the members busy. */
+const PAUSE_FACTOR = 10;
 
-const link = (key, name = text(key)) => h("a", { class: "key", href: `#keys/${toPath(key)}` }, name);
-
+/** Returns a lease with its keys. A lease whose keys are unknown has an `error`. */
 async function describe(id) {
-  const lease = await call("lease/timetolive", { ID: id, keys: true });
-  return { id, left: Number(lease.TTL ?? 0), granted: Number(lease.grantedTTL ?? 0), keys: (lease.keys ?? []).map(fromBase64) };
-}
-
-/**
- * Finds the prefixes of locks and elections. Each client has a key below the prefix that ends with the ID of its lease.
- */
-function queues(leases) {
-  const found = new Set();
-  for (const { id, keys } of leases) {
-    for (const key of keys) if (key.endsWith(`/${hex(id)}`)) found.add(key.slice(0, -hex(id).length));
+  try {
+    const lease = await call("lease/timetolive", { ID: id, keys: true });
+    return { id, left: Number(lease.TTL ?? 0), granted: Number(lease.grantedTTL ?? 0), keys: (lease.keys ?? []).map(fromBase64) };
+  } catch (error) {
+    return { id, error, keys: [] };
   }
-  return [...found].sort();
 }
 
-async function queue(prefix, leases) {
-  const { kvs } = await range(prefix, prefixEnd(prefix), { sort_target: "CREATE", sort_order: "ASCEND" });
-  const clients = kvs.filter((kv) => kv.lease !== "0" && kv.key === `${prefix}${hex(kv.lease)}`);
-  const values = await summaries(clients.map((kv) => kv.value));
-  const person = (kv) => {
-    const lease = leases.find((one) => one.id === kv.lease);
-    return [link(kv.key, hex(kv.lease)), kv.value && [" ", h("span", { class: "summary" }, values[clients.indexOf(kv)])],
-      lease && h("span", { class: "quiet" }, ` ends in ${duration(lease.left)} unless renewed`)];
-  };
-  const [holder, ...waiting] = clients;
-  return holder && h("tr", { "data-lock": text(prefix.slice(0, -1)) },
-    h("th", { scope: "row", class: "key" }, text(prefix.slice(0, -1))),
-    h("td", { "data-label": "Held by" }, person(holder)),
-    h("td", { "data-label": "Waiting" }, waiting.length === 0 ? h("span", { class: "quiet" }, "nobody") : h("ol", {}, waiting.map((kv) => h("li", {}, person(kv))))));
+/** Reads up to `count` leases, the marked one first. Returns them with the number of all. */
+async function read(marked, count, signal) {
+  const ids = ((await call("lease/leases")).leases ?? []).map((lease) => lease.ID).sort();
+  ids.sort((a, b) => Number(hex(b) === marked) - Number(hex(a) === marked));
+  const leases = [];
+  while (leases.length < Math.min(count, ids.length) && !signal.aborted) {
+    leases.push(...await Promise.all(ids.slice(leases.length, leases.length + PAGE).map(describe)));
+  }
+  // A lease may have ended meanwhile.
+  return { leases: leases.filter((lease) => !(lease.left < 0)), total: ids.length, unread: ids.length - leases.length };
+}
+
+/** Returns the rows of the locks, and the reasons why there may be more. */
+async function findLocks({ leases, unread }) {
+  const rows = await Promise.allSettled(prefixesOf(leases).map((prefix) => lockRow(prefix, leases)));
+  const errors = [...leases.flatMap((lease) => lease.error ?? []), ...rows.filter((one) => one.status === "rejected").map((one) => one.reason)];
+  const gaps = [...new Set(errors.map((error) => error.message))];
+  if (unread > 0) gaps.push(`${plural(unread, "lease")} have not been searched yet`);
+  return { rows: rows.flatMap((one) => (one.status === "fulfilled" && one.value) || []), gaps };
 }
 
 function row(lease, marked) {
@@ -49,61 +52,45 @@ function row(lease, marked) {
   const rest = lease.keys.length - keys.length;
   return h("tr", { id: `lease-${hex(lease.id)}`, class: hex(lease.id) === marked ? "marked" : "" },
     h("th", { scope: "row", class: "mono" }, hex(lease.id)),
-    h("td", { "data-label": "Ends in" }, h("span", { class: "number" }, duration(lease.left)), h("span", { class: "quiet" }, ` of ${duration(lease.granted)}`)),
-    h("td", { "data-label": "Keys" }, keys.length === 0 ? h("span", { class: "quiet" }, "none") : h("ul", {}, keys, rest > 0 && h("li", { class: "quiet" }, `and ${number(rest)} more`))));
+    h("td", { "data-label": "Ends in" }, lease.error ? "–" : [h("span", { class: "number" }, duration(lease.left)), h("span", { class: "quiet" }, ` of ${duration(lease.granted)}`)]),
+    h("td", { "data-label": "Keys" }, keys.length === 0 ? h("span", { class: "quiet" }, lease.error?.message ?? "none") : h("ul", {}, keys, rest > 0 && h("li", { class: "quiet" }, `and ${number(rest)} more`))));
 }
 
 export function show(main, marked, signal) {
   const locks = h("tbody");
   const list = h("tbody");
   const found = h("p", { class: "found", role: "status" }, "Loading…");
-  const noLocks = h("div");
-  const more = h("button", { type: "button", hidden: true, onclick: () => load() }, "More leases");
+  const notes = h("div");
+  const more = h("button", { type: "button", hidden: true, onclick: () => { pages += 1; refresh(); } }, "More leases");
   const headings = (...titles) => h("thead", {}, h("tr", {}, titles.map((title) => h("th", { scope: "col" }, title))));
-  const leases = [];
-  let ids = [];
+  let pages = 1;
+  let asked = 0;
 
-  async function load() {
-    more.disabled = true;
-    try {
-      const next = ids.splice(0, PAGE);
-      // A lease may expire before this request.
-      const answers = await Promise.all(next.map((id) => describe(id).catch((error) => {
-        if (error.denied) throw error;
-        return undefined;
-      })));
-      const known = answers.filter((lease) => lease?.left > 0);
-      leases.push(...known);
-      const rows = await Promise.all(queues(leases).map((prefix) => queue(prefix, leases).catch(() => undefined)));
-      if (signal.aborted) return;
-      locks.replaceChildren(...rows.filter(Boolean));
-      noLocks.replaceChildren(...(locks.childElementCount === 0 ? [note("Nobody holds a lock or leads an election.")] : []));
-      list.append(...known.map((lease) => row(lease, marked)));
-      document.getElementById(`lease-${marked}`)?.scrollIntoView({ block: "center" });
-    } catch (error) {
-      found.replaceChildren(note(error.message, "error"));
-    }
-    more.disabled = false;
-    more.hidden = ids.length === 0;
-  }
-
-  async function begin() {
-    list.replaceChildren();
-    leases.length = 0;
-    try {
-      ids = ((await call("lease/leases")).leases ?? []).map((lease) => lease.ID);
-      found.textContent = ids.length === 0 ? "There are no leases." : plural(ids.length, "lease");
-      // Show the lease in the address first.
-      ids.sort((a, b) => Number(hex(b) === marked) - Number(hex(a) === marked));
-      await load();
-    } catch (error) {
-      found.replaceChildren(note(error.message, "error"));
-    }
+  async function refresh() {
+    const own = ++asked;
+    const answer = await read(marked, pages * SEARCHED, signal).catch((error) => ({ leases: [], total: 0, unread: 0, error }));
+    const { rows, gaps } = await findLocks(answer);
+    if (own !== asked || signal.aborted) return;
+    if (answer.error) gaps.push(`the leases cannot be listed: ${answer.error.message}`);
+    update(locks, rows);
+    update(notes, gaps.length > 0 ? note(`This list of locks is incomplete: ${gaps.join("; ")}`, "warn") : rows.length === 0 && note("Nobody holds a lock or leads an election."));
+    update(found, answer.error ? "" : answer.total === 0 ? "There are no leases." : plural(answer.total, "lease"));
+    update(list, answer.leases.slice(0, pages * PAGE).map((lease) => row(lease, marked)));
+    more.hidden = answer.total <= pages * PAGE;
+    if (own === 1) document.getElementById(`lease-${marked}`)?.scrollIntoView({ block: "center" });
   }
 
   main.append(
-    h("header", { class: "title" }, h("h1", {}, "Locks and elections"), h("button", { type: "button", onclick: begin }, "Reload")),
-    noLocks, h("table", { class: "cards" }, headings("Name", "Held by", "Waiting"), locks),
+    h("header", { class: "title" }, h("h1", {}, "Locks and elections"), h("button", { type: "button", onclick: refresh }, "Reload")),
+    notes, h("table", { class: "cards" }, headings("Name", "Held by", "Waiting"), locks),
     h("h1", {}, "Leases"), found, h("table", { class: "cards" }, headings("Lease", "Ends in", "Keys"), list), more);
-  begin();
+
+  (async () => {
+    while (!signal.aborted) {
+      const begun = Date.now();
+      if (!document.hidden || asked === 0) await refresh();
+      const pause = Math.min(60_000, Math.max(INTERVAL, PAUSE_FACTOR * (Date.now() - begun)));
+      await new Promise((resolve) => { setTimeout(resolve, pause); });
+    }
+  })();
 }

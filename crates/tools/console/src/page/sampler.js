@@ -15,8 +15,8 @@ const SIZE = "ferrite_cluster_size";
 const OUTSIDE = "ferrite_outside_member";
 const HAS_LEADER = "etcd_server_has_leader";
 const PEERS = "etcd_network_active_peers";
-const ONE_COPY = "ferrite_writes_have_one_copy";
 const WITNESS_STALLED = "ferrite_witness_disk_stalled";
+const SEVERITIES = { critical: "bad", warning: "warn", info: "good" };
 
 const isWitness = (listed) => !listed.clientURLs?.length && listed.name?.endsWith("+witness");
 const byName = (a, b) => (a.name ?? "").localeCompare(b.name ?? "", "en", { numeric: true });
@@ -70,6 +70,7 @@ async function askStatus(member) {
     member.status = readStatus(status);
   } catch (error) {
     member.error = error.message;
+    member.refusal = error.denied ? error : undefined;
   }
 }
 
@@ -81,20 +82,20 @@ async function read(member) {
   try {
     member.latency = (await call("kv/range", { key: btoa("health") }, member.id)).taken;
   } catch (error) {
+    if (error.anonymous) member.refusal = error;
     if (error.denied) member.latency = error.taken;
     else member.readError = error.message;
   }
 }
 
 async function readMetrics(member) {
-  const page = await metrics(member.id, [READS, QUOTA, WAITING, SIZE, OUTSIDE, HAS_LEADER, PEERS, ONE_COPY, WITNESS_STALLED]).catch(() => "");
+  const page = await metrics(member.id, [READS, QUOTA, WAITING, SIZE, OUTSIDE, HAS_LEADER, PEERS, WITNESS_STALLED]).catch(() => "");
   member.reads = sumOf(page, READS);
   // Members older than 3.6 do not report their quota in the status.
   member.status.quota ||= sumOf(page, QUOTA) ?? 0;
   member.waits = labelsOf(page, WAITING);
   member.clusterSize = sumOf(page, SIZE);
   member.outside = labelsOf(page, OUTSIDE);
-  member.oneCopy = sumOf(page, ONE_COPY) > 0;
   member.seesStalledWitness = sumOf(page, WITNESS_STALLED) > 0;
   // Every member has HAS_LEADER, so an empty page means that its peers are unknown.
   if (page) member.peers = labelsOf(page.replace(/^.* 0$/gm, ""), PEERS).map((labels) => labels.Remote);
@@ -115,6 +116,17 @@ async function askSilent(next) {
   const pages = await compute("waits", next.error ? {} : { members: silent.map(({ id }) => id) }).catch(() => ({}));
   if (next.error) next.endpoints = Object.entries(pages).map(([name, page]) => ({ name, waits: labelsOf(page, WAITING) }));
   else for (const member of silent) member.waits = labelsOf(pages[member.id] ?? "", WAITING);
+}
+
+/** Returns `{ severity: "bad" | "warn" | "good", text }` for each finding of the local process, the worst first. */
+async function problemsOf({ error, members, endpoints }, findings) {
+  const refusal = [error, ...members.map((member) => member.refusal)].find((one) => one?.anonymous);
+  if (refusal) return [{ severity: "warn", text: refusal.message }];
+  if (!error) return (await findings).map(({ severity, text }) => ({ severity: SEVERITIES[severity], text }));
+  return [{ severity: "bad", text: `The cluster cannot be reached: ${error.message}` }, ...endpoints.flatMap(({ name, waits }) => waits.map((wait) => ({
+    severity: wait.state === "spare" ? "good" : "warn",
+    text: `${name} waits (${wait.state}): ${wait.reason}; way out: ${wait.way_out}`,
+  })))];
 }
 
 /** Adds the cluster's size and the processes outside it. The leader decides about both, so its report has precedence. */
@@ -176,10 +188,12 @@ export async function sample() {
     next.listed = previous?.listed ?? [];
   }
   next.listed.sort(byName);
+  const findings = next.error ? [] : compute("findings", {}).catch((error) => [{ severity: "critical", text: error.message }]);
   next.members = await ask(next.listed.filter((listed) => !isWitness(listed)).map(describe));
   next.witnesses = next.listed.filter(isWitness).map((listed) => describeWitness(listed, next.members));
   next.leader = leadership(next.members, previous?.leader, next.at, next.at - previous?.at < GAP);
   await askSilent(next);
+  next.problems = await problemsOf(next, findings);
   mergeReports(next);
   const latencies = next.members.flatMap((member) => member.latency ?? []);
   if (latencies.length > 0) next.latency = Math.max(...latencies);
@@ -187,6 +201,7 @@ export async function sample() {
   if (previous) rates(next, previous);
   samples.push(next);
   if (samples.length > KEPT) samples.shift();
+  quorum.known.resolve();
   for (const listener of listeners) listener(next);
 }
 

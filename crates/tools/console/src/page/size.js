@@ -128,7 +128,7 @@ export function show(main, path, signal) {
         return [note("The members run etcd, which does not report what fills its database. The page can count by reading all keys and values, again for each prefix that you open."),
           h("button", { type: "button", onclick: () => { mayScan = true; load(); } }, "Read the keys")];
       }
-      return [note(error.denied ? "This view needs the role root, because it shows all keys." : error.message, "error")];
+      return [note(error.denied ? "This view needs a user who may read all keys with this prefix. Add a prefix to the address, as in #size//app/." : error.message, "error")];
     });
     if (!current.aborted) place.replaceChildren(...children);
   }

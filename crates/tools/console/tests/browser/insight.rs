@@ -82,7 +82,7 @@ async fn the_map_and_the_load_name_the_heaviest_prefix() {
 
     browser.click("Size").await;
     browser.shows("62 keys").await;
-    browser.shows(r"/<img src=x>\u202e/").await;
+    browser.shows(r"/<img src=x>\xe2\x80\xae/").await;
     // Areas follow the bytes: 600 kB of pods, and 300 kB of the lock with its history.
     let tile = |address: &str| format!("document.querySelector('.map a[href=\"{address}\"]')");
     browser.until(&tile("#size//app/pods/")).await;

@@ -1,9 +1,11 @@
 //! Tests the page of `etcdctl console` in a browser, with clusters of real processes.
 
 mod chromium;
+mod editing;
 mod insight;
 mod joining;
 mod objects;
+mod states;
 mod support;
 
 use std::path::PathBuf;
@@ -29,9 +31,7 @@ async fn the_page_follows_members_that_stop_and_start() {
         let name = member.name();
         member.terminate().await;
         browser
-            .shows(&format!(
-                "{name} does not answer. Writes go on, but the next loss stops them"
-            ))
+            .shows("1 of 3 members did not answer: the next loss stops all writes")
             .await;
         browser
             .until(&format!(
@@ -219,13 +219,18 @@ async fn users_see_what_their_roles_permit() {
     browser.click("Access").await;
     browser.shows("alice may see only their own roles").await;
 
-    for view in ["Size", "Load"] {
-        browser.click(view).await;
-        browser
-            .until(&format!("document.title.startsWith('{view}')"))
-            .await;
-        browser.shows("view needs the role root").await;
-    }
+    browser.click("Load").await;
+    browser.shows("view needs the role root").await;
+    browser.click("Size").await;
+    browser.shows("may read all keys with this prefix").await;
+    browser.eval("location.hash = 'size//app/'").await;
+    browser.shows("1 key").await;
+
+    let mut anonymous = Console::start(&cluster.endpoints(), &[]);
+    browser.open(&anonymous.address()).await;
+    browser
+        .shows("Start etcdctl console again with --user")
+        .await;
 
     let mut nobody = Console::start(&cluster.endpoints(), &["--user=nobody:secret"]);
     browser.open(&format!("{}#keys", nobody.address())).await;

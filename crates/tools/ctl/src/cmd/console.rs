@@ -48,7 +48,7 @@ pub async fn run(call: &Invocation) -> Result<(), Failure> {
         endpoints: session.members().await?,
         http_tls: session.http_tls()?,
     };
-    let client = session.client().await?;
+    let client = session.named_client(ferrite_console::USER_AGENT).await?;
     let mut signals = Signals::new()?;
     let page = Console::bind(client, options).await.map_err(|e| {
         Failure::new(

@@ -26,7 +26,7 @@ pub async fn run(call: &Invocation) -> Result<(), Failure> {
     drop(progress);
     let found = found.map_err(|status| match ServerError::PermissionDenied.is(&status) {
         true => Failure {
-            hint: Some("du shows keys, and needs the role root.".to_owned()),
+            hint: Some("du shows keys. Name a prefix that this user may read.".to_owned()),
             ..status.into()
         },
         false => status.into(),

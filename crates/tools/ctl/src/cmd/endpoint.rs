@@ -4,26 +4,26 @@ use std::time::{Duration, Instant};
 
 use ferrite_cli::program::Invocation;
 use ferrite_client::status_reader::read_all;
+use ferrite_client::survey::{self, Answer};
 use ferrite_client::{Client, Status, connect_errors, describe, pb};
+use ferrite_diagnosis::{Severity, Witness};
 use tokio::task::JoinSet;
 
 use crate::connect_advice::explain;
 use crate::console;
-use crate::diagnosis;
 use crate::exit::{self, Failure};
 use crate::go_text;
 use crate::output::{EndpointResponse, Health};
 use crate::session::Session;
-use crate::witness::{self, Witness};
 
 /// Returns the given endpoints or, with `--cluster`, those of all members.
 pub async fn endpoints(session: &Session) -> Result<Vec<String>, Failure> {
-    Ok(endpoints_and_witnesses(session).await?.0)
+    Ok(endpoints_and_members(session).await?.0)
 }
 
-async fn endpoints_and_witnesses(
+async fn endpoints_and_members(
     session: &Session,
-) -> Result<(Vec<String>, Vec<Witness>), Failure> {
+) -> Result<(Vec<String>, Vec<pb::Member>), Failure> {
     // As in etcd, a failed discovery is an error even if its result is not used.
     session.members().await?;
     if !session.values.bool("cluster") {
@@ -37,11 +37,8 @@ async fn endpoints_and_witnesses(
         );
         Failure::of_call(exit::ERROR, text, &status)
     })?;
-    let witnesses = Witness::all_in(&members);
-    Ok((
-        members.into_iter().flat_map(|m| m.client_urls).collect(),
-        witnesses,
-    ))
+    let urls = members.iter().flat_map(|m| m.client_urls.clone());
+    Ok((urls.collect(), members))
 }
 
 /// `endpoint health`.
@@ -135,7 +132,7 @@ async fn check(endpoint: String, client: &Client, timeout: Duration) -> Health {
 pub async fn status(call: &Invocation) -> Result<(), Failure> {
     let session = &Session::open(call)?;
     let mut list = Vec::new();
-    let (endpoints, witnesses) = endpoints_and_witnesses(session).await?;
+    let (endpoints, members) = endpoints_and_members(session).await?;
     let asked = endpoints.len();
     let mut clients = Vec::new();
     for endpoint in &endpoints {
@@ -156,21 +153,39 @@ pub async fn status(call: &Invocation) -> Result<(), Failure> {
     }
     session.printer.status(&list)?;
     if session.values.bool("cluster") {
-        let answering = list.iter().map(|answer| &answer.endpoint);
-        let witnesses = witness::observe(witnesses, answering, session.http_tls()?).await;
-        for witness in witnesses.iter().filter(|w| !w.is_away()) {
-            console::err(&format!(
-                "Info: the witness {} is {}",
-                witness.name,
-                witness.state()
-            ));
-        }
-        for sentence in diagnosis::diagnose(asked, &list, &witnesses) {
-            console::err(&format!("Note: {sentence}"));
-        }
+        print_notes(session, &members, &list).await?;
     }
     if list.len() < asked {
         return Err(Failure::silent(exit::ERROR));
+    }
+    Ok(())
+}
+
+/// Prints what is wrong with the cluster. The table names the members by their endpoints, and so do the notes.
+async fn print_notes(
+    session: &Session,
+    members: &[pb::Member],
+    list: &[EndpointResponse<pb::StatusResponse>],
+) -> Result<(), Failure> {
+    let statuses = list
+        .iter()
+        .map(|it| (it.endpoint.clone(), Ok(it.response.clone())));
+    let mut answers = Answer::of_all(members, &Vec::from_iter(statuses));
+    for answer in answers.iter_mut().filter(|it| it.status.is_ok()) {
+        answer.listed.name.clone_from(&answer.endpoint);
+    }
+    let (witnesses, tls) = (Witness::all_in(members), session.http_tls()?);
+    let facts = survey::confirmed_facts(&answers, &witnesses, tls.as_deref()).await;
+    for witness in facts.witnesses.iter().filter(|w| !w.is_away()) {
+        let (name, state) = (&witness.name, witness.state());
+        console::err(&format!("Info: the witness {name} is {state}"));
+    }
+    for finding in ferrite_diagnosis::state(&facts) {
+        let is_info = finding.severity == Severity::Info;
+        console::err(&format!(
+            "{}: {finding}",
+            if is_info { "Info" } else { "Note" }
+        ));
     }
     Ok(())
 }

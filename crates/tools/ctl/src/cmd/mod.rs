@@ -11,6 +11,8 @@ pub mod drill;
 pub mod du;
 pub mod elect;
 pub mod endpoint;
+pub mod export;
+pub mod history;
 pub mod init;
 pub mod kv;
 pub mod lease;
@@ -27,6 +29,11 @@ pub mod top;
 pub mod txn;
 pub mod user;
 pub mod watch;
+
+use bytes::Bytes;
+use ferrite_cli::program::Invocation;
+use ferrite_client::prefix_end;
+use ferrite_diagnosis::printable;
 
 use crate::exit::{self, Failure};
 
@@ -54,9 +61,16 @@ fn one_word(words: &Words, refusal: &str) -> Result<String, Failure> {
     }
 }
 
-/// Replaces the control characters in the text of another process, which a terminal would execute.
-pub fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
+/// Returns the range of a command that takes one key, or with `--prefix` all keys that begin with it.
+fn key_or_prefix(call: &Invocation, command: &str) -> Result<(Bytes, Bytes), Failure> {
+    match (&call.words[..], call.values.bool("prefix")) {
+        // The smallest key is a zero byte.
+        ([key], true) => Ok((Bytes::from(key.clone()).max("\0".into()), prefix_end(key))),
+        ([key], false) if !key.is_empty() => Ok((key.clone().into(), Bytes::new())),
+        _ => Err(Failure::args(format!(
+            "{command} needs one key; with --prefix, \"\" selects all keys"
+        ))),
+    }
 }
 
 /// Parses `--consistency`; returns `true` for serializable reads.

@@ -179,7 +179,7 @@ fn an_unhealthy_cluster_gets_a_diagnosis() {
     assert_eq!(two.code, Some(1));
     assert!(
         two.stderr
-            .contains("Note: 1 of 3 members did not answer: the next loss stops all writes\n"),
+            .contains("Note: 1 of 3 members did not answer: the next loss stops all writes; start the missing members\n"),
         "{two:?}"
     );
     // Without `--cluster` there is no advice about the cluster.

@@ -3,11 +3,14 @@
 mod auth;
 mod bad_input;
 mod check;
+mod check_cluster;
 mod common;
 mod debian;
 mod discovery;
 mod drill;
 mod endpoint;
+mod export;
+mod history;
 mod kubernetes;
 mod lifecycle;
 mod lock;

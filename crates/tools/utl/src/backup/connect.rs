@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use ferrite_cli::arguments;
 use ferrite_cli::environment::variable;
-use ferrite_cli::flags::ParsedFlags;
-use ferrite_client::{Client, describe};
+use ferrite_cli::flags::{ParsedFlags, Value};
+use ferrite_client::flags::GLOBAL;
+use ferrite_client::{Client, contexts, describe};
 
 use crate::error::{BAD_ARGS, ERROR, Failure};
 use crate::flags::{CONNECTION, ENDPOINTS};
@@ -33,19 +34,51 @@ fn with_variables(values: &ParsedFlags) -> Result<ParsedFlags, Failure> {
     Ok(values)
 }
 
+/// Returns the flags of `etcdctl` with these values, and with those of the context that `--context` or its variable names.
+///
+/// The current context of `etcdctl` is not used. A backup that runs for months must not follow it to another cluster.
+fn with_context(values: &ParsedFlags) -> Result<ParsedFlags, Failure> {
+    let bad = |message: String| Failure::new(BAD_ARGS, message);
+    let mut all = ParsedFlags::new(GLOBAL.iter().collect());
+    let name = match values.changed("context") {
+        true => values.text("context"),
+        false => variable("ETCDCTL_CONTEXT").unwrap_or_default(),
+    };
+    for flag in &GLOBAL {
+        let text = match values.get(flag.name) {
+            _ if flag.name == "context" => name.clone(),
+            _ if !values.changed(flag.name) || flag.name == "write-out" => continue,
+            Some(Value::List(list)) => list.join(","),
+            Some(value) => value.to_string(),
+            None => continue,
+        };
+        all.set(flag, &text).map_err(bad)?;
+    }
+    contexts::apply(&mut all).map_err(|error| bad(error.to_string()))?;
+    if !all.text("discovery-srv").is_empty() {
+        let text = format!("context {name:?} finds its members in DNS; add --endpoints");
+        return Err(bad(text));
+    }
+    Ok(all)
+}
+
 /// Creates a client. If the flags have a user, the client logs in.
 ///
 /// # Errors
 /// A flag is invalid, or the cluster rejects the user.
 pub async fn client(values: &ParsedFlags) -> Result<Client, Failure> {
-    let values = &with_variables(values)?;
+    let values = &with_context(&with_variables(values)?)?;
     let mut config = client_config(values, CALL_TIMEOUT)?;
     // `undo` writes values of any size that the cluster has accepted before.
     config.max_send_bytes = usize::MAX;
+    config.token = Some(values.text("auth-jwt-token"))
+        .filter(|it| !it.is_empty())
+        .map(Into::into);
     let client = Client::new(config).map_err(|error| Failure::new(BAD_ARGS, error.to_string()))?;
     let user = values.text("user");
     if !user.is_empty() {
-        let password = variable("ETCDCTL_PASSWORD");
+        let stored = Some(values.text("password")).filter(|it| !it.is_empty());
+        let password = variable("ETCDCTL_PASSWORD").or(stored);
         let (name, password) = match (user.split_once(':'), &password) {
             (Some(pair), _) => pair,
             (None, Some(password)) => (&user[..], &password[..]),

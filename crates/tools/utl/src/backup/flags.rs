@@ -23,6 +23,10 @@ const SERIES: Flag = flag(
     "0",
     "the series to read, as `backup list` shows it; needed if a revision exists in more than one, or if the series is not accepted",
 );
+const CONTEXT: Flag = text(
+    "context",
+    "name of a connection that \"etcdctl context\" has stored",
+);
 const IDENTITY: Flag = text(
     "identity",
     "file with the secret key of age, for an encrypted backup",
@@ -43,7 +47,8 @@ pub static ACCEPT: [Flag; 1] = [flag(
     "required: the series that has the right data, as `backup list` shows it",
 )];
 
-pub static RUN: [Flag; 13] = [
+pub static RUN: [Flag; 14] = [
+    CONTEXT,
     CACERT,
     CERT,
     SECRET,
@@ -103,6 +108,14 @@ pub static GET: [Flag; 10] = [
     WORK_DIR,
 ];
 
+pub static HISTORY: [Flag; 5] = [
+    ferrite_cli::history::DIFF,
+    IDENTITY,
+    ferrite_cli::history::PREFIX,
+    SERIES,
+    WORK_DIR,
+];
+
 pub static DIFF: [Flag; 6] = [
     text(
         "from",
@@ -118,7 +131,8 @@ pub static DIFF: [Flag; 6] = [
     WORK_DIR,
 ];
 
-pub static UNDO: [Flag; 21] = [
+pub static UNDO: [Flag; 22] = [
+    CONTEXT,
     AT,
     CACERT,
     CERT,
@@ -176,8 +190,8 @@ pub static UNDO: [Flag; 21] = [
     switch("yes", "make the changes without a question"),
 ];
 
-pub static VERIFY: [Flag; 9] = [
-    CACERT, CERT, SECRET, ENDPOINTS, IDENTITY, INSECURE, KEY, USER, WORK_DIR,
+pub static VERIFY: [Flag; 10] = [
+    CONTEXT, CACERT, CERT, SECRET, ENDPOINTS, IDENTITY, INSECURE, KEY, USER, WORK_DIR,
 ];
 
 pub static RESTORE: [Flag; 13] = [

@@ -6,6 +6,7 @@ pub mod connect;
 mod diff;
 pub mod flags;
 mod get;
+mod key_history;
 mod list;
 mod preview;
 mod print;
@@ -39,6 +40,8 @@ pub enum BackupCommand {
     Get,
     /// Prints what changed between two times or revisions.
     Diff,
+    /// Prints each saved change of some keys.
+    History,
     /// Restores keys of a running cluster to an earlier state.
     Undo,
     /// Creates a data directory from a backup.
@@ -69,7 +72,11 @@ fn bad(message: impl Into<String>) -> Failure {
 /// An argument is invalid, or the operation failed.
 pub fn run(what: BackupCommand, call: &Invocation) -> Result<(), Failure> {
     let Invocation { values, words, .. } = call;
-    let wanted = if what == BackupCommand::Get { 2 } else { 1 };
+    let wanted = if matches!(what, BackupCommand::Get | BackupCommand::History) {
+        2
+    } else {
+        1
+    };
     if words.len() != wanted {
         let names = [
             "the location of the backup",
@@ -96,6 +103,7 @@ pub fn run(what: BackupCommand, call: &Invocation) -> Result<(), Failure> {
             BackupCommand::List => list::run(storage, values).await,
             BackupCommand::Get => get::run(storage, values, &words[1]).await,
             BackupCommand::Diff => diff::run(storage, values).await,
+            BackupCommand::History => key_history::run(storage, values, &words[1]).await,
             BackupCommand::Undo => undo::run(storage, values).await,
             BackupCommand::Restore => restore::run(storage, values).await,
             BackupCommand::Verify => verify::run(storage, values).await,

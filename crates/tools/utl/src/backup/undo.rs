@@ -19,7 +19,7 @@ use crate::error::{ERROR, Failure};
 pub(super) async fn run(storage: Storage, values: &ParsedFlags) -> Result<(), Failure> {
     let scope = scope(values)?;
     let target = target(values)?;
-    if target == Target::Latest {
+    if target == Target::Latest && values.text("at").is_empty() {
         return Err(bad("set --at or --revision: the moment to go back to"));
     }
     let mut history = history(storage, values).await?;

@@ -1,5 +1,6 @@
 //! The reasons why a step is not safe, and their messages.
 
+use ferrite_diagnosis::{Finding, Topic};
 use ferrite_membership::Version;
 
 use super::peers::PeerPortError;
@@ -26,18 +27,9 @@ pub enum Blocker {
     /// An endpoint does not belong to the cluster.
     #[error("{0}, which is not in the list of members: take it out of --endpoints")]
     ForeignEndpoint(String),
-    /// The endpoints report different cluster IDs.
-    #[error("the endpoints belong to several clusters: take the others out of --endpoints")]
-    SeveralClusters,
-    /// The members do not agree on a leader.
-    #[error("the members do not agree on a leader")]
-    NoLeader,
-    /// A member reports an error.
-    #[error("member {who} says: {what}")]
-    MemberError { who: String, what: String },
-    /// An alarm is active.
-    #[error("an alarm is on: {0}. See etcdctl alarm list")]
-    Alarm(String),
+    /// The diagnosis of the cluster has found a problem.
+    #[error("{0}")]
+    Found(Finding),
     /// No member has this name or ID.
     #[error("no member has the name or ID {0:?}: see etcdctl member list")]
     NoSuchMember(String),
@@ -51,11 +43,6 @@ pub enum Blocker {
         "another program runs under the ID of the witness {0}: stop it, and give that machine a new ID. See docs/start/two-sites.md"
     )]
     FalseWitness(String),
-    /// A witness answers, and has no link to a member that would need it.
-    #[error(
-        "the witness {who} is not connected to member {from}, so the step would leave no quorum: check the network between their peer URLs"
-    )]
-    WitnessCutOff { who: String, from: String },
     /// Without the member, the remaining voters have no quorum.
     #[error("without this member {} of {voters} voters are left, which is no quorum: the cluster would accept no writes. Add members first, or accept that with --allow-downtime", .voters - 1)]
     Quorum { voters: usize },
@@ -90,9 +77,6 @@ pub enum Blocker {
         "Ferrite would refuse the settings of member {who}: {why}. Correct them, and restart that member"
     )]
     Settings { who: String, why: String },
-    /// A member lags behind.
-    #[error("member {who} is {entries} entries behind: wait until it has caught up")]
-    Behind { who: String, entries: u64 },
     /// The members have different data.
     #[error("members hold different data at revision {revision}: {}. Find out which is right before anything else; a takeover would not repair it", .hashes.join(", "))]
     Differs {
@@ -123,7 +107,10 @@ impl Blocker {
                 | Self::WouldRise { .. }
                 | Self::ClusterTooNew { .. }
                 | Self::ForeignEndpoint(_)
-                | Self::SeveralClusters
+                | Self::Found(Finding {
+                    topic: Topic::Clusters,
+                    ..
+                })
         )
     }
 }

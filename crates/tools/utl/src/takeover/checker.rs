@@ -1,7 +1,7 @@
 //! Decides whether a takeover step is safe, based only on a [`ClusterStatus`]. This module uses neither the clock nor
 //! the network.
 
-use ferrite_client::pb;
+use ferrite_diagnosis::Topic;
 use ferrite_membership::Version;
 
 use super::blocker::Blocker;
@@ -15,8 +15,16 @@ const HIGHEST: Version = Version::new(3, 7, 0);
 /// The first version that does not lose writes when it is killed (etcd issue 13766).
 const KILL_SAFE_SINCE: Version = Version::new(3, 5, 3);
 
-/// Maximum number of log entries that a member may lag behind. Under load, some lag is normal.
-const LAG_MAX: u64 = 5_000;
+/// The findings that stand against every step. Versions differ during a takeover, and a learner or a full database does no harm.
+const BLOCKING: [Topic; 7] = [
+    Topic::Leader,
+    Topic::Clusters,
+    Topic::Link,
+    Topic::Lag,
+    Topic::Alarm,
+    Topic::Disk,
+    Topic::OneCopy,
+];
 
 /// Checks the conditions that must hold before and after every step.
 pub fn health(observed: &ClusterStatus) -> Vec<Blocker> {
@@ -41,98 +49,38 @@ pub fn health(observed: &ClusterStatus) -> Vec<Blocker> {
                         version,
                     });
                 }
-                reasons.extend(
-                    answer
-                        .status
-                        .errors
-                        .iter()
-                        .map(|what| Blocker::MemberError {
-                            who: member.title(),
-                            what: what.clone(),
-                        }),
-                );
             }
         }
     }
     let false_witnesses = observed.witnesses.iter().filter(|it| it.links.is_none());
     reasons.extend(false_witnesses.map(|it| Blocker::FalseWitness(it.title())));
-    reasons.extend(observed.alarms.iter().cloned().map(Blocker::Alarm));
-    let Some((_, first)) = observed.answers().next() else {
-        return reasons;
-    };
-    if observed
-        .answers()
-        .any(|(_, answer)| answer.header().cluster_id != first.header().cluster_id)
-    {
-        reasons.push(Blocker::SeveralClusters);
-    }
-    let leadership = |status: &pb::StatusResponse| (status.leader, status.raft_term);
-    let agreed = first.status.leader != 0
-        && observed
-            .answers()
-            .all(|(_, answer)| leadership(&answer.status) == leadership(&first.status));
-    if !agreed {
-        reasons.push(Blocker::NoLeader);
-    }
-    let newest = observed
-        .answers()
-        .map(|(_, answer)| answer.status.raft_applied_index)
-        .max()
-        .unwrap_or(0);
-    for (member, answer) in observed.answers() {
-        let entries = newest.saturating_sub(answer.status.raft_applied_index);
-        if entries > LAG_MAX {
-            reasons.push(Blocker::Behind {
-                who: member.title(),
-                entries,
-            });
-        }
-    }
+    let findings = ferrite_diagnosis::state(&observed.facts()).into_iter();
+    reasons.extend(
+        findings
+            .filter(|it| BLOCKING.contains(&it.topic))
+            .map(Blocker::Found),
+    );
     reasons
 }
 
 /// Checks whether the cluster keeps its quorum while this member is down.
 pub fn check_quorum_without(observed: &ClusterStatus, id: u64) -> Vec<Blocker> {
+    let Some(finding) = ferrite_diagnosis::without(&observed.facts(), id) else {
+        return Vec::new();
+    };
     let witnesses = || observed.witnesses.iter().filter(|it| !it.listed.is_learner);
-    let voters = observed
-        .members
-        .iter()
-        .filter(|member| !member.learner)
-        .count()
-        + witnesses().count();
-    let silent: Vec<Blocker> = witnesses()
-        .filter_map(|witness| {
-            let who = witness.title();
-            if let Some(why) = witness.error.clone() {
-                return Some(Blocker::PeerPort {
-                    what: "whether the witness keeps the quorum",
-                    who,
-                    why,
-                });
-            }
-            // `health` reports another program.
-            let links = witness.links.as_ref()?;
-            let cut_off = observed
-                .members
-                .iter()
-                .find(|it| it.id != id && !it.learner && !links.contains(&it.id))?;
-            Some(Blocker::WitnessCutOff {
-                who,
-                from: cut_off.title(),
-            })
+    let voters = observed.members.iter().filter(|it| !it.learner).count() + witnesses().count();
+    let silent = witnesses().find_map(|witness| {
+        Some(Blocker::PeerPort {
+            what: "whether the witness keeps the quorum",
+            who: witness.title(),
+            why: witness.error.clone()?,
         })
-        .collect();
-    let voter = observed
-        .members
-        .iter()
-        .any(|member| member.id == id && !member.learner);
-    if voter && voters - 1 < voters / 2 + 1 {
-        vec![Blocker::Quorum { voters }]
-    } else if voter && voters - 1 - silent.len() < voters / 2 + 1 {
-        silent
-    } else {
-        Vec::new()
-    }
+    });
+    vec![match voters {
+        ..3 => Blocker::Quorum { voters },
+        _ => silent.unwrap_or(Blocker::Found(finding)),
+    }]
 }
 
 /// Checks whether Ferrite may replace etcd on this member. `rise` allows the cluster version to rise as a result.
@@ -246,6 +194,8 @@ mod tests {
     use super::super::cluster_status::Answer;
     use super::super::peers::{AdvertisedVersions, PeerPortError};
     use super::*;
+    use ferrite_client::pb;
+    use ferrite_diagnosis::{Finding, Report};
 
     const V351: Version = Version::new(3, 5, 1);
     const V374: Version = Version::new(3, 7, 4);
@@ -260,6 +210,7 @@ mod tests {
             endpoint: String::new(),
             answer: Ok(Answer {
                 status: pb::StatusResponse {
+                    header: Some(pb::ResponseHeader::default()),
                     version: program.to_string(),
                     leader: 1,
                     raft_term: 2,
@@ -271,8 +222,14 @@ mod tests {
                     cluster: Some(OLDEST),
                     ferrite: program == V374,
                 }),
+                report: report(0..5),
             }),
         }
+    }
+
+    fn report(links: std::ops::Range<u64>) -> Option<Report> {
+        let link = |id| format!("etcd_network_active_peers{{Remote=\"{id}\"}} 1\n");
+        Report::on(&(String::from_iter(links.map(link)) + "etcd_server_has_leader 1"))
     }
 
     fn silent_peer_port(lasting: bool) -> PeerPortError {
@@ -312,30 +269,31 @@ mod tests {
             named(&|p| p.members[1].answer = Err("gone".into()))[..],
             [Blocker::MemberUnreachable { .. }]
         ));
-        assert_eq!(
-            named(&|p| answer(&mut p.members[1]).status.leader = 0),
-            [Blocker::NoLeader]
-        );
-        assert_eq!(
-            named(&|p| answer(&mut p.members[1]).status.raft_term = 3),
-            [Blocker::NoLeader]
-        );
-        assert_eq!(
-            named(&|p| answer(&mut p.members[2]).status.header = Some(other_cluster)),
-            [Blocker::SeveralClusters]
-        );
         assert!(matches!(
             named(&|p| answer(&mut p.members[0]).status.version = "3.4.23".into())[..],
             [Blocker::TooOld { .. }]
         ));
-        assert!(matches!(
-            named(&|p| p.alarms.push("NOSPACE".into()))[..],
-            [Blocker::Alarm(_)]
-        ));
-        assert!(matches!(
-            named(&|p| answer(&mut p.members[0]).status.raft_applied_index = 9_000)[..],
-            [Blocker::Behind { .. }, Blocker::Behind { .. }]
-        ));
+        let topic = |change: &dyn Fn(&mut Answer)| match named(&|p| {
+            change(answer(&mut p.members[1]))
+        })[..]
+        {
+            [Blocker::Found(Finding { topic, .. }), ..] => Some(topic),
+            _ => None,
+        };
+        assert_eq!(topic(&|it| it.status.leader = 0), Some(Topic::Leader));
+        assert_eq!(
+            topic(&|it| it.status.header = Some(other_cluster)),
+            Some(Topic::Clusters)
+        );
+        assert_eq!(
+            topic(&|it| it.status.errors.push("NOSPACE".into())),
+            Some(Topic::Alarm)
+        );
+        assert_eq!(
+            topic(&|it| it.status.raft_applied_index = 9_000),
+            Some(Topic::Lag)
+        );
+        assert_eq!(topic(&|it| it.report = report(0..3)), Some(Topic::Link));
     }
 
     #[test]
@@ -350,6 +308,7 @@ mod tests {
         }
         let mut learner = observed((0..2).map(|id| member(id, V351, V351)).collect());
         learner.members[1].learner = true;
+        answer(&mut learner.members[1]).status.is_learner = true;
         assert!(check_quorum_without(&learner, 1).is_empty());
     }
 

@@ -1,15 +1,18 @@
 //! Queries the status of every member of a cluster. It changes nothing except in [`Cluster::move_leader`].
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_client::status::{is_witness, plain_name};
 use ferrite_client::status_reader::{find, read_all};
-use ferrite_client::{Client, Config, connect_errors, describe, pb};
+use ferrite_client::tls::ClientTls;
+use ferrite_client::{Client, Config, connect_errors, describe, metrics, pb};
+use ferrite_diagnosis::{Facts, Member, Report, Witness};
 use ferrite_membership::Version;
 
 use super::blocker::Blocker;
-use super::peers::{AdvertisedVersions, PeerClient, PeerPortError, client_config};
+use super::peers::{AdvertisedVersions, PeerClient, PeerPortError, client_config, client_tls};
 use crate::error::{BAD_ARGS, ERROR, Failure};
 
 /// Time limit for one response of a member.
@@ -22,6 +25,8 @@ pub struct Cluster {
     endpoints: Vec<String>,
     /// The settings of every client, except for its endpoints.
     base: Config,
+    /// The same certificates for HTTP/1.
+    http_tls: Option<Arc<ClientTls>>,
     peers: PeerClient,
     user: Option<(String, String)>,
 }
@@ -75,6 +80,8 @@ pub struct Answer {
     pub status: pb::StatusResponse,
     /// The cluster version and the version that it reports to the leader; `Err` if its peer port does not respond.
     pub versions: Result<AdvertisedVersions, PeerPortError>,
+    /// Its metrics, if it shows them.
+    pub report: Option<Report>,
 }
 
 impl Answer {
@@ -102,8 +109,6 @@ pub struct ClusterStatus {
     pub members: Vec<MemberStatus>,
     /// The witnesses in that list.
     pub witnesses: Vec<WitnessStatus>,
-    /// Active alarms.
-    pub alarms: Vec<String>,
     /// Why the member list is unavailable.
     pub error: Option<Blocker>,
     /// Endpoints that belong to another cluster or to no member.
@@ -146,6 +151,7 @@ impl Cluster {
         Ok(Self {
             endpoints: base.endpoints.clone(),
             base,
+            http_tls: client_tls(values, "http/1.1")?,
             peers,
             user,
         })
@@ -156,6 +162,7 @@ impl Cluster {
         Self {
             endpoints,
             base: self.base.clone(),
+            http_tls: self.http_tls.clone(),
             peers: self.peers.clone(),
             user: self.user.clone(),
         }
@@ -259,7 +266,15 @@ impl Cluster {
             {
                 Some((endpoint, status)) => {
                     let versions = self.peers.versions(&member.peer_urls, ANSWER).await;
-                    (endpoint, Ok(Answer { status, versions }))
+                    let report = metrics::report(&endpoint, self.http_tls.as_deref()).await;
+                    (
+                        endpoint,
+                        Ok(Answer {
+                            status,
+                            versions,
+                            report,
+                        }),
+                    )
                 }
                 None => (
                     String::new(),
@@ -275,10 +290,6 @@ impl Cluster {
                 endpoint,
                 answer,
             });
-        }
-        match self.alarms().await {
-            Ok(alarms) => observed.alarms = alarms,
-            Err(trouble) => observed.error = Some(Blocker::ClusterUnreachable(trouble)),
         }
         observed
     }
@@ -305,16 +316,6 @@ impl Cluster {
             list.map_err(|status| format!("the list of members: {}", describe(&status)))?;
         members.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(members)
-    }
-
-    async fn alarms(&self) -> Result<Vec<String>, String> {
-        let client = self.client(&self.endpoints).await?;
-        let alarms = client.alarms().await;
-        let alarms = alarms.map_err(|status| format!("the alarms: {}", describe(&status)))?;
-        let name = |alarm: &pb::AlarmMember| {
-            format!("{} of member {:x}", alarm.kind_name(), alarm.member_id)
-        };
-        Ok(alarms.alarms.iter().map(name).collect())
     }
 
     /// Returns the hash that all members have at one revision. Retries if a compaction interferes.
@@ -442,6 +443,44 @@ impl ClusterStatus {
     pub fn answers(&self) -> impl Iterator<Item = (&MemberStatus, &Answer)> {
         let members = self.members.iter();
         members.filter_map(|member| Some((member, member.answer.as_ref().ok()?)))
+    }
+
+    /// The facts for a diagnosis. A witness has told its links itself.
+    pub fn facts(&self) -> Facts {
+        let member = |it: &MemberStatus| Member {
+            name: it.title(),
+            listed: pb::Member {
+                id: it.id,
+                name: it.name.clone(),
+                peer_urls: it.peer_urls.clone(),
+                client_urls: it.client_urls.clone(),
+                is_learner: it.learner,
+            },
+            status: it.answer.as_ref().ok().map(|it| it.status.clone()),
+            report: it.answer.as_ref().ok().and_then(|it| it.report.clone()),
+            ..Member::default()
+        };
+        let witness = |it: &WitnessStatus| {
+            let links = it.links.as_deref().unwrap_or_default();
+            let cut_off = self
+                .members
+                .iter()
+                .filter(|member| !links.contains(&member.id));
+            Witness {
+                name: it.title(),
+                id: it.listed.id,
+                is_learner: it.listed.is_learner,
+                is_connected: Some(!links.is_empty()),
+                cut_off_from: cut_off.map(MemberStatus::title).collect(),
+                is_false: it.links.is_none(),
+                ..Witness::default()
+            }
+        };
+        Facts {
+            members: self.members.iter().map(member).collect(),
+            witnesses: self.witnesses.iter().map(witness).collect(),
+            ..Facts::default()
+        }
     }
 
     /// Finds a member by its name or ID.

@@ -61,11 +61,18 @@ pub struct PeerClient {
 pub fn client_config(values: &ParsedFlags, call_timeout: Duration) -> Result<Config, Failure> {
     let mut config = Config::new(values.list("endpoints"));
     config.call_timeout = Some(call_timeout);
-    let info = info(values, "")?;
-    if info != TlsInfo::default() {
-        config.tls = Some(Arc::new(tls(&info, ["cacert", "cert", "key"], &["h2"])?));
-    }
+    config.tls = client_tls(values, "h2")?;
     Ok(config)
+}
+
+/// Returns the configuration of TLS for the client port, if the flags name a file.
+///
+/// # Errors
+/// A file is invalid. The message names its flag.
+pub fn client_tls(values: &ParsedFlags, protocol: &str) -> Result<Option<Arc<ClientTls>>, Failure> {
+    let info = info(values, "")?;
+    let read = || tls(&info, ["cacert", "cert", "key"], &[protocol]).map(Arc::new);
+    (info != TlsInfo::default()).then(read).transpose()
 }
 
 /// Connects with this configuration to URLs that ask for TLS, and without it to others.

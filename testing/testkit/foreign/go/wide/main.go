@@ -30,9 +30,10 @@ const header = `| feature | etcd's CPU time | CPU × | time × | memory × |
 // goal is the highest ratio of CPU time that is not marked.
 const goal = 0.5
 
+var ferrite = flag.String("ferrite", "", "directory with Ferrite's programs")
+
 func main() {
 	oracle := flag.String("oracle", "", "directory with etcd's programs")
-	ferrite := flag.String("ferrite", "", "directory with Ferrite's programs")
 	only := flag.String("only", "", "run only the rows whose name has this text")
 	document := flag.String("write", "", "replace the table in this Markdown file")
 	flag.Parse()

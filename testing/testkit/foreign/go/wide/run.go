@@ -22,6 +22,8 @@ import (
 type run struct {
 	ctx      context.Context
 	programs string
+	// input is the standard input of the tools.
+	input []byte
 	dir      string
 	meter    meter
 	// flags start the member.
@@ -149,8 +151,13 @@ func (r *run) serve(address string, arguments ...string) *exec.Cmd {
 	return server
 }
 
+// command prepares a program. A name with the prefix "ferrite-" is Ferrite's tool for a command that etcd's lacks.
 func (r *run) command(program string, arguments []string) *exec.Cmd {
-	command := exec.CommandContext(r.ctx, must(filepath.Abs(filepath.Join(r.programs, program))), arguments...)
+	path := filepath.Join(r.programs, program)
+	if name, isOwn := strings.CutPrefix(program, "ferrite-"); isOwn {
+		path = filepath.Join(*ferrite, name)
+	}
+	command := exec.CommandContext(r.ctx, must(filepath.Abs(path)), arguments...)
 	// The caller's variables would be settings.
 	command.Dir, command.Env = r.dir, []string{"HOME=" + r.dir}
 	return command
@@ -159,12 +166,12 @@ func (r *run) command(program string, arguments []string) *exec.Cmd {
 // tool runs etcdctl or etcdutl, and returns its output.
 func (r *run) tool(line string) []byte {
 	words := strings.Fields(line)
-	if words[0] == "etcdctl" {
+	if strings.HasSuffix(words[0], "etcdctl") {
 		words = append(words, "--endpoints="+r.endpoint(), "--command-timeout=1m")
 	}
 	command := r.command(words[0], words[1:])
 	var output, complaints bytes.Buffer
-	command.Stdout, command.Stderr = &output, &complaints
+	command.Stdin, command.Stdout, command.Stderr = bytes.NewReader(r.input), &output, &complaints
 	succeed(r.meter.start(command))
 	if err := r.meter.wait(command); err != nil {
 		panic(fmt.Sprintf("%s: %v: %s", line, err, &complaints))

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"fmt"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -48,6 +49,15 @@ func saved(r *run) {
 	_ = r.meter.wait(r.member)
 }
 
+// exported makes an export the input of the tools. Its values are text.
+func exported(r *run) {
+	r.input = []byte("etcdctl export 1\n")
+	for n := range databaseKeys {
+		r.input = fmt.Appendf(r.input, "key %s\n| %x\n", key(n), value(n, valueBytes/2))
+	}
+	r.input = append(r.input, "end\n"...)
+}
+
 func toolRows() []row {
 	return []row{
 		{name: "compaction of 100,000 versions", prepare: overwritten, work: compact},
@@ -66,6 +76,17 @@ func toolRows() []row {
 		{name: "`etcdctl endpoint status`", work: prints(50, "etcdctl endpoint status -w json", "raftTerm", 1)},
 		{name: "`etcdctl get --prefix`, 100 MB", prepare: database, work: prints(3, "etcdctl get --prefix "+prefix, prefix, databaseKeys)},
 		{name: "`etcdctl get --prefix -w json`, 100 MB", prepare: database, work: prints(2, "etcdctl get -w json --prefix "+prefix, `"key"`, databaseKeys)},
+		{name: "`etcdctl check cluster --without`", work: func(r *run) {
+			// The only voter may never stop.
+			learner := must(r.client.MemberAddAsLearner(r.ctx, []string{"unix://learner:0"})).Member.ID
+			prints(50, fmt.Sprintf("ferrite-etcdctl check cluster --without %x", learner), "may stop now", 1)(r)
+		}},
+		{name: "`etcdctl history --prefix`, 100 MB", prepare: database, work: prints(1, "ferrite-etcdctl history --prefix "+prefix, prefix, databaseKeys)},
+		{name: "`etcdctl export`, 100 MB", prepare: database, work: prints(1, "ferrite-etcdctl export --prefix "+prefix, prefix, databaseKeys)},
+		{name: "`etcdctl import`, 100 MB", prepare: exported, work: func(r *run) {
+			r.tool("ferrite-etcdctl import")
+			equal(r.count(), databaseKeys)
+		}},
 		{name: "`etcdctl snapshot save`, 100 MB", prepare: database, work: prints(3, "etcdctl snapshot save saved.db", "Snapshot saved", 1)},
 		{name: "`etcdutl snapshot status`, 100 MB", prepare: saved, work: prints(5, "etcdutl snapshot status saved.db -w json", `"revision":1001,`, 1)},
 		{name: "`etcdutl snapshot restore`, 100 MB", prepare: saved, work: func(r *run) {

@@ -234,7 +234,7 @@ async fn an_unsafe_takeover_is_refused_and_changes_nothing() {
     let raise = alarm(pb::alarm_request::AlarmAction::Activate);
     calls::alarm(&cluster.client(0), raise).await;
     let outcome = manager.exchange("step", 0, "ferrite", &quick).await;
-    refused(&outcome, "an alarm is on: NOSPACE");
+    refused(&outcome, "alarm:NOSPACE");
     let disarm = alarm(pb::alarm_request::AlarmAction::Deactivate);
     calls::alarm(&cluster.client(0), disarm).await;
     // The member already runs etcd.

@@ -416,7 +416,7 @@ async fn a_takeover_names_the_missing_link_of_the_witness() {
         &cluster,
         "etcdutl",
         "takeover check --member=m1 --wait=1s",
-        "is not connected to member m0",
+        "is not connected to m0",
     )
     .await;
 }

@@ -106,7 +106,17 @@ impl Insight for InsightService {
         &self,
         request: Request<UsageRequest>,
     ) -> Result<Response<UsageResponse>, Status> {
-        let request = self.admit(request).await?;
+        self.member.admit(request.metadata(), true)?;
+        let (caller, request) = (Caller::of(&request), request.into_inner());
+        if self.member.require_admin(&caller).await.is_err() {
+            // The smallest key is a zero byte.
+            let key = request.prefix.clone().max(bytes::Bytes::from_static(b"\0"));
+            let end = super::lock_queue::prefix_end(&request.prefix);
+            let permission = (self.member).authorize_read(&caller, |state, user| {
+                state.is_range_permitted(user, &key, &end)
+            });
+            permission.await?.still_holds(&self.member)?;
+        }
         let tally = UsageTally::new(&request);
         let mut tally = tally.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let header = Some(self.member.header_now());

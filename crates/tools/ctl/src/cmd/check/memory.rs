@@ -1,8 +1,10 @@
 //! Reads a member's memory usage from its `/metrics`.
 
-use ferrite_client::tls::ClientTls;
+use std::time::Duration;
 
-use crate::metrics;
+use ferrite_client::http1::Http1;
+use ferrite_client::metrics;
+use ferrite_client::tls::ClientTls;
 
 const METRIC: &str = "process_resident_memory_bytes";
 
@@ -11,7 +13,9 @@ const METRIC: &str = "process_resident_memory_bytes";
 /// # Errors
 /// A one-line description of the failure for the user.
 pub async fn resident_bytes(endpoint: &str, tls: Option<&ClientTls>) -> Result<f64, String> {
-    find(&metrics::page(endpoint, tls).await?)
+    let timeout = Duration::from_secs(10);
+    let page = metrics::page(Http1 { tls, timeout }, endpoint).await;
+    find(&page.map_err(|error| format!("fetch error: {error}"))?)
 }
 
 fn find(page: &str) -> Result<f64, String> {

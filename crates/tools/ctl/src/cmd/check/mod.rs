@@ -1,12 +1,14 @@
-//! `check …`: puts a known load on a cluster and evaluates the result.
+//! `check …`: judges a cluster, or puts a known load on it and evaluates the result.
 
 mod bar;
+mod cluster;
 mod datascale;
 mod load;
 mod memory;
 mod perf;
 mod stats;
 
+pub use cluster::cluster;
 pub use datascale::datascale;
 pub use perf::perf;
 

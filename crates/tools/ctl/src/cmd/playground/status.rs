@@ -7,7 +7,7 @@ use ferrite_client::{Client, Config, status_reader};
 use futures_util::future::join_all;
 use tokio::sync::mpsc;
 
-use crate::witness::Report;
+use ferrite_client::metrics;
 
 /// Time between two polls.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -57,7 +57,7 @@ pub fn poll(endpoints: Vec<String>, witness: Option<usize>) -> mpsc::Receiver<An
 }
 
 async fn fetch_witness(endpoint: &str) -> Option<MemberStatus> {
-    let report = Report::fetch(endpoint, None).await?;
+    let report = metrics::report(endpoint, None).await?;
     Some(MemberStatus {
         is_witness: true,
         has_leader: report.has_leader,

@@ -1,12 +1,13 @@
-//! What a member of Ferrite tells about its database file in `/metrics`: damage, scrubs and transfers.
+//! What a member of Ferrite tells about its database file in `/metrics`: scrubs and transfers.
+
+use ferrite_diagnosis::page as metrics;
 
 use super::format::ago;
-use crate::{go_text, metrics};
+use crate::go_text;
 
 /// The gauges. They are all 0 for a member of etcd.
 #[derive(Clone, Debug, Default)]
 pub struct Database {
-    is_damaged: bool,
     /// Unix time at which the last scrub ended; 0 if none has.
     scrubbed: u64,
     damaged_files: u64,
@@ -20,7 +21,6 @@ impl Database {
     pub fn from_page(page: &str) -> Self {
         let gauge = |name| metrics::sum(page, name).unwrap_or(0.0) as u64;
         Database {
-            is_damaged: gauge("ferrite_database_damaged") > 0,
             scrubbed: gauge("ferrite_scrub_last_completed_timestamp_seconds"),
             damaged_files: gauge("ferrite_scrub_last_damaged_files"),
             sending: (
@@ -32,24 +32,6 @@ impl Database {
                 gauge("ferrite_transfer_receive_size_bytes"),
             ),
         }
-    }
-
-    /// Describes what needs attention. `now` is a Unix time.
-    pub fn problems(&self, member: &str, now: u64) -> Vec<String> {
-        let mut notes = Vec::new();
-        if self.is_damaged {
-            notes.push(format!(
-                "{member} has a damaged database, which waits for its repair"
-            ));
-        }
-        if self.damaged_files > 0 {
-            let (files, ago) = (self.damaged_files, ago(self.scrubbed, now));
-            let noun = if files == 1 { "file" } else { "files" };
-            notes.push(format!(
-                "{member}: the last scrub, {ago}, found {files} damaged {noun}"
-            ));
-        }
-        notes
     }
 
     /// Describes a scrub that found nothing, and the transfers in progress.
@@ -77,33 +59,21 @@ impl Database {
 mod tests {
     use super::*;
 
-    fn lines(page: &str) -> (Vec<String>, Vec<String>) {
-        let database = Database::from_page(page);
-        (
-            database.problems("m", 1_800_010_800),
-            database.infos("m", 1_800_010_800),
-        )
-    }
-
     #[test]
     fn gauges_become_lines_only_when_they_say_something() {
-        let idle = "ferrite_database_damaged 0\nferrite_scrub_last_completed_timestamp_seconds 0\n\
+        let lines = |page: &str| Database::from_page(page).infos("m", 1_800_010_800);
+        let idle = "ferrite_scrub_last_completed_timestamp_seconds 0\n\
                     ferrite_transfer_sent_bytes 900\nferrite_transfer_send_size_bytes 0\n";
-        assert_eq!(lines(idle), (vec![], vec![]));
+        assert_eq!(lines(idle), [""; 0]);
         let scrubbed = "ferrite_scrub_last_completed_timestamp_seconds 1.8e+09\n";
         assert_eq!(
-            lines(scrubbed).1,
+            lines(scrubbed),
             ["m: the last scrub, 3h ago, found no damage"]
         );
-        let (problems, infos) = lines(&format!(
-            "{scrubbed}ferrite_database_damaged 1\nferrite_scrub_last_damaged_files 2\n\
+        let infos = lines(&format!(
+            "{scrubbed}ferrite_scrub_last_damaged_files 2\n\
              ferrite_transfer_received_bytes 5e+07\nferrite_transfer_receive_size_bytes 2e+08\n"
         ));
-        let damage = [
-            "m has a damaged database, which waits for its repair",
-            "m: the last scrub, 3h ago, found 2 damaged files",
-        ];
-        assert_eq!(problems, damage);
         assert_eq!(infos, ["m receives a database: 50 MB of 200 MB (25 %)"]);
     }
 }

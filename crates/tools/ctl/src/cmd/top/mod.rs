@@ -11,7 +11,6 @@ mod outside;
 mod sample;
 mod screen;
 mod view;
-mod waits;
 mod witnesses;
 
 use std::io::IsTerminal;

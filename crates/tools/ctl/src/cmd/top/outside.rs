@@ -1,9 +1,9 @@
 //! The processes with `--join` that are no members. The members that they ask report them in their metrics.
 
-use super::waits::SPARE;
+use ferrite_diagnosis::{SPARE, page as metrics};
+
 use crate::cmd::printable;
 use crate::go_text::json_string;
-use crate::metrics;
 
 /// A process outside the membership.
 #[derive(Clone, Debug)]

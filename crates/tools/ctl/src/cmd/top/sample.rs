@@ -6,22 +6,21 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ferrite_client::ferritepb::{LoadRequest, LoadResponse};
+use ferrite_client::http1::Http1;
 use ferrite_client::insight::{ClusterLoad, merge_loads};
 use ferrite_client::status_reader::{self, members_with_data};
 use ferrite_client::tls::ClientTls;
-use ferrite_client::{Client, Code, ServerError, Status, describe, pb};
+use ferrite_client::{Client, Code, ServerError, describe, pb};
+use ferrite_diagnosis::{Facts, Report, Wait, Witness, page as metrics};
 use futures_util::future::join_all;
 
 use super::database::Database;
 use super::outside::Outside;
-use super::waits::Wait;
 use super::witnesses::Witnesses;
 use crate::cmd::printable;
-use crate::connect_advice::explain;
+use crate::connect_advice::reason;
 use crate::exit::Failure;
-use crate::metrics;
 use crate::session::Session;
-use crate::witness::{Report, Witness};
 
 /// Time limit for a sample.
 const LIMIT: Duration = Duration::from_secs(2);
@@ -40,6 +39,8 @@ pub struct Sample {
     pub members: Vec<Member>,
     /// What members wait for, by [`Member::label`].
     pub waits: Vec<(String, Wait)>,
+    /// The last known member list.
+    pub list: Vec<pb::Member>,
     /// Members without data.
     pub witnesses: Vec<Witness>,
     /// Given endpoints of other clusters than that of the members, with their cluster IDs.
@@ -91,12 +92,12 @@ pub struct Metrics {
     pub size: Option<f64>,
     /// The processes outside the membership that the member knows.
     pub outside: Vec<Outside>,
-    /// What the member knows about a witness.
+    /// What a diagnosis needs.
     pub report: Option<Report>,
 }
 
 impl Member {
-    /// What it knows about a witness.
+    /// What its metrics tell for a diagnosis.
     pub fn report(&self) -> Option<&Report> {
         self.answer.as_ref().ok()?.metrics.as_ref()?.report.as_ref()
     }
@@ -124,6 +125,30 @@ impl Sample {
         };
         let loads: Vec<_> = self.members.iter().filter_map(load).collect();
         (!loads.is_empty()).then(|| merge_loads(loads, rows))
+    }
+
+    /// The facts for a diagnosis. The view reports waits and the errors of silent members itself, also those of other processes.
+    pub fn facts(&self) -> Facts {
+        // A spare is in the list, without an ID, if the user has named its endpoint.
+        let is_spare = |member| self.waits_of(member).any(Wait::is_spare);
+        let members = self.members.iter().filter(|m| m.id != 0 || !is_spare(m));
+        let members = members.map(|member| {
+            let listed = self.list.iter().find(|it| it.id == member.id);
+            let report = member.report().cloned();
+            ferrite_diagnosis::Member {
+                name: member.label(),
+                listed: listed.cloned().unwrap_or_default(),
+                status: member.answer.as_ref().ok().map(|it| it.status.clone()),
+                report,
+                ..Default::default()
+            }
+        });
+        Facts {
+            members: members.collect(),
+            witnesses: self.witnesses.clone(),
+            has_authentication: None,
+            unix_time: self.unix_time,
+        }
     }
 
     /// Whether a member has told that it waits.
@@ -183,6 +208,7 @@ pub struct Sampler<'a> {
     tls: Option<Arc<ClientTls>>,
     clients: BTreeMap<String, Client>,
     known: Vec<(String, u64, String)>,
+    list: Vec<pb::Member>,
     witnesses: Witnesses,
     /// The cluster ID of each given endpoint that has answered as a member with data.
     cluster_ids: BTreeMap<String, u64>,
@@ -199,6 +225,7 @@ impl<'a> Sampler<'a> {
             tls: session.http_tls()?,
             clients: BTreeMap::new(),
             known: Vec::new(),
+            list: Vec::new(),
             witnesses: Witnesses::default(),
             cluster_ids: BTreeMap::new(),
             load: None,
@@ -257,6 +284,7 @@ impl<'a> Sampler<'a> {
             && let Ok(list) = client.known_members().await
         {
             self.witnesses.listed = Witness::all_in(&list);
+            self.list.clone_from(&list);
             self.known = members_with_data(list)
                 .into_iter()
                 .map(|m| {
@@ -374,6 +402,7 @@ impl<'a> Sampler<'a> {
         Ok(Sample {
             at,
             unix_time,
+            list: self.list.clone(),
             witnesses: self.witnesses.observe(&reports, &mut waits),
             foreign: self.foreign(given, &seen).await,
             waits,
@@ -382,20 +411,10 @@ impl<'a> Sampler<'a> {
     }
 }
 
-/// Describes why a member did not answer.
-fn reason(status: &Status) -> String {
-    match ferrite_client::connect_errors(status) {
-        [] => describe(status),
-        errors => {
-            let lines: Vec<String> = errors.iter().map(explain).collect();
-            lines.join("; ")
-        }
-    }
-}
-
 async fn fetch_page(endpoint: &str, tls: Option<&ClientTls>) -> Option<String> {
-    let page = tokio::time::timeout(LIMIT / 4, metrics::page(endpoint, tls)).await;
-    page.ok()?.ok()
+    let timeout = LIMIT / 4;
+    let page = ferrite_client::metrics::page(Http1 { tls, timeout }, endpoint);
+    page.await.ok()
 }
 
 async fn fetch_load(

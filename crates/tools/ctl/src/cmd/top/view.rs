@@ -6,17 +6,14 @@ use std::time::Duration;
 
 use ferrite_cli::table::column_groups;
 use ferrite_client::status_reader;
+use ferrite_diagnosis::{Finding, Severity, Topic, Wait, page as metrics};
 
 use super::format::short;
 use super::load;
 use super::outside::Outside;
 use super::sample::{Answer, Member, Metrics, Sample};
-use super::waits::Wait;
 use super::witnesses;
-use crate::diagnosis;
 use crate::go_text::{self, json_string};
-use crate::metrics;
-use crate::output::EndpointResponse;
 
 /// The quantile of WAL sync durations that is shown.
 const SYNC_PART: f64 = 0.99;
@@ -221,47 +218,31 @@ fn row(
     ]
 }
 
+/// The findings that are problems, or else the others. Waits are left to [`wait_notes`].
+fn findings(now: &Sample, are_problems: bool) -> impl Iterator<Item = Finding> {
+    let all = ferrite_diagnosis::state(&now.facts()).into_iter();
+    all.filter(move |it| it.topic != Topic::Wait && (it.severity != Severity::Info) == are_problems)
+}
+
 /// Describes each problem in one sentence.
 fn problems(now: &Sample) -> Vec<String> {
-    let responses: Vec<EndpointResponse<_>> = now
-        .members
-        .iter()
-        .filter_map(|member| {
-            Some(EndpointResponse {
-                endpoint: member.label(),
-                response: member.answer.as_ref().ok()?.status.clone(),
-            })
-        })
-        .collect();
-    // A spare is in the list, without an ID, if the user has named its endpoint.
-    let is_spare = |member| now.waits_of(member).any(Wait::is_spare);
-    let asked = now.members.iter().filter(|m| m.id != 0 || !is_spare(m));
-    let mut notes = diagnosis::diagnose(asked.count(), &responses, &now.witnesses);
-    // Without the member list, only the leader's metric shows that there is a witness.
-    let mut reports = now.members.iter().filter_map(Member::report);
-    if reports.any(|report| report.has_one_copy) && !has_one_copy(&notes) {
-        notes.insert(0, diagnosis::ONE_COPY.to_owned());
-    }
+    let mut notes = Vec::from_iter(findings(now, true).map(|it| it.to_string()));
     for (endpoint, id) in &now.foreign {
         notes.push(format!(
-            "{}: {endpoint} has the cluster ID {id:x}, and is not shown",
-            diagnosis::SEVERAL_CLUSTERS
+            "the endpoints belong to different clusters: {endpoint} has the cluster ID {id:x}, and is not shown"
         ));
     }
     for member in &now.members {
         match &member.answer {
-            Err(_) if now.has_wait(member) => {}
+            Err(_) if now.has_wait(member) || member.endpoint.is_empty() => {}
             Err(why) if member.name.is_empty() => notes.push(format!("{}: {why}", member.endpoint)),
             Err(why) => notes.push(format!("{} ({}): {why}", member.name, member.endpoint)),
+            Ok(answer) if is_joining(answer) => {}
             Ok(answer) => {
-                if is_joining(answer) {
-                    notes.retain(|note| *note != diagnosis::learner(&member.label()));
-                } else if let Err(why) = &answer.read {
-                    notes.push(format!("{} cannot be read from: {why}", member.label()));
-                }
-                if let Some(metrics) = &answer.metrics {
-                    notes.extend(metrics.database.problems(&member.label(), now.unix_time));
-                }
+                let unread = answer.read.as_ref().err();
+                notes.extend(
+                    unread.map(|why| format!("{} cannot be read from: {why}", member.label())),
+                );
             }
         }
     }
@@ -269,13 +250,10 @@ fn problems(now: &Sample) -> Vec<String> {
     notes
 }
 
-fn has_one_copy(problems: &[String]) -> bool {
-    problems.iter().any(|note| note == diagnosis::ONE_COPY)
-}
-
 /// Describes what goes on in the members, and what they do not tell.
 fn infos(now: &Sample) -> Vec<String> {
     let mut infos: Vec<_> = wait_notes(now, true).collect();
+    infos.extend(findings(now, false).map(|it| it.to_string()));
     for witness in now.witnesses.iter().filter(|w| w.is_connected.is_none()) {
         infos.push(format!(
             "the witness {} is {}",
@@ -291,12 +269,6 @@ fn infos(now: &Sample) -> Vec<String> {
         let Ok(answer) = &member.answer else { continue };
         if let Some(metrics) = &answer.metrics {
             infos.extend(metrics.database.infos(&member.label(), now.unix_time));
-        }
-        if is_joining(answer) && !now.has_wait(member) {
-            infos.push(format!(
-                "{} is a learner with --join: the leader promotes it",
-                member.label()
-            ));
         }
         if let Some(Err(why)) = &answer.load {
             without_load.entry(why).or_default().push(member.label());
@@ -321,7 +293,7 @@ pub fn text(before: &Sample, now: &Sample, width: Option<usize>) -> String {
         None => "NONE".to_owned(),
     };
     let problems = problems(now);
-    let copies = if has_one_copy(&problems) {
+    let copies = if findings(now, true).any(|it| it.topic == Topic::OneCopy) {
         "   ONE COPY"
     } else {
         ""
@@ -406,7 +378,7 @@ pub fn json(before: &Sample, now: &Sample, rows: usize) -> String {
     let waits: Vec<String> = now
         .waits
         .iter()
-        .map(|(member, wait)| wait.json(member))
+        .map(|(member, wait)| wait_json(member, wait))
         .collect();
     let outside: Vec<String> = now.outside().into_iter().map(Outside::json).collect();
     let infos: Vec<String> = infos(now).iter().map(|info| json_string(info)).collect();
@@ -431,6 +403,16 @@ pub fn json(before: &Sample, now: &Sample, rows: usize) -> String {
         outside.join(","),
         infos.join(","),
         notes.join(","),
+    )
+}
+
+fn wait_json(member: &str, wait: &Wait) -> String {
+    format!(
+        "{{\"member\":{},\"state\":{},\"reason\":{},\"wayOut\":{}}}",
+        json_string(member),
+        json_string(&wait.state),
+        json_string(&wait.reason),
+        json_string(&wait.way_out),
     )
 }
 
@@ -521,6 +503,7 @@ mod tests {
             at,
             unix_time: 0,
             waits: Vec::new(),
+            list: Vec::new(),
             witnesses: Vec::new(),
             foreign: Vec::new(),
             members: vec![member("a", 1, 100, 10, 50.0), member("b", 2, 100, 10, 0.0)],
@@ -529,6 +512,7 @@ mod tests {
             at: at + Duration::from_secs(2),
             unix_time: 2,
             waits: Vec::new(),
+            list: Vec::new(),
             witnesses: Vec::new(),
             foreign: Vec::new(),
             members: vec![

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ferrite_client::survey::own_report;
 use ferrite_client::tls::ClientTls;
+use ferrite_diagnosis::{Report, Wait, Witness};
 
-use super::waits::Wait;
 use crate::go_text::json_string;
-use crate::witness::{Report, Witness};
 
 /// Pause after a peer port has not answered. A firewall would delay each sample, and a refused certificate would fill the witness's log.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
@@ -42,7 +42,7 @@ impl Witnesses {
         for witness in &self.listed {
             let report = match before.remove(&witness.id) {
                 Some(Err(at)) if at.elapsed() < RETRY_PAUSE => Err(at),
-                _ => (witness.fetch_own_report(tls).await).ok_or_else(Instant::now),
+                _ => (own_report(witness, tls).await).ok_or_else(Instant::now),
             };
             self.own_reports.insert(witness.id, report);
         }

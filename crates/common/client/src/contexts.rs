@@ -10,12 +10,11 @@ use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use ferrite_cli::console;
 use ferrite_cli::flags::{Flag, ParsedFlags, Value};
-use ferrite_client::Endpoint;
 use serde::{Deserialize, Serialize};
 
-use crate::console;
-use crate::exit::{self, Failure};
+use crate::Endpoint;
 use crate::flags::{self, GLOBAL};
 
 /// The flag that selects a context.
@@ -45,6 +44,17 @@ const GROUPS: [&[&str]; 3] = [
 /// The values of a context by the name of the flag.
 pub type Settings = BTreeMap<String, String>;
 
+/// Why a context cannot be used or stored.
+#[derive(Debug, thiserror::Error)]
+pub enum ContextError {
+    /// The file cannot be read or written.
+    #[error("{0}")]
+    File(String),
+    /// There is no such context, or one of its values is invalid.
+    #[error("{0}")]
+    Value(String),
+}
+
 /// The content of the file.
 #[derive(Debug, Default, Deserialize, Serialize)]
 pub struct Contexts {
@@ -65,16 +75,13 @@ fn path() -> Option<PathBuf> {
     Some(config.join("etcdctl").join("contexts.json"))
 }
 
-fn wrong(path: &Path, what: &str, error: &dyn std::fmt::Display) -> Failure {
-    Failure::new(
-        exit::ERROR,
-        format!("cannot {what} {}: {error}", path.display()),
-    )
+fn wrong(path: &Path, what: &str, error: &dyn std::fmt::Display) -> ContextError {
+    ContextError::File(format!("cannot {what} {}: {error}", path.display()))
 }
 
 impl Contexts {
     /// Reads the file. Without a file there are no contexts.
-    pub fn load() -> Result<Self, Failure> {
+    pub fn load() -> Result<Self, ContextError> {
         let Some(path) = path() else {
             return Ok(Self::default());
         };
@@ -95,11 +102,11 @@ impl Contexts {
     }
 
     /// Replaces the file and returns its path.
-    pub fn save(&self) -> Result<PathBuf, Failure> {
+    pub fn save(&self) -> Result<PathBuf, ContextError> {
         let path = path().ok_or_else(|| {
-            Failure::new(
-                exit::ERROR,
-                "set HOME or XDG_CONFIG_HOME: there is no directory for the file with the contexts",
+            ContextError::File(
+                "set HOME or XDG_CONFIG_HOME: there is no directory for the file with the contexts"
+                    .to_owned(),
             )
         })?;
         let text = serde_json::to_vec_pretty(self).map_err(|e| wrong(&path, "write", &e))?;
@@ -127,14 +134,14 @@ impl Contexts {
     }
 
     /// Returns the settings of a context.
-    pub fn get(&self, name: &str) -> Result<&Settings, Failure> {
+    pub fn get(&self, name: &str) -> Result<&Settings, ContextError> {
         self.contexts.get(name).ok_or_else(|| {
             let names: Vec<&str> = self.contexts.keys().map(String::as_str).collect();
             let known = match &names[..] {
                 [] => "there is none; \"etcdctl context add\" creates one".to_owned(),
                 names => format!("known are {}", names.join(", ")),
             };
-            Failure::args(format!("no context {name:?}: {known}"))
+            ContextError::Value(format!("no context {name:?}: {known}"))
         })
     }
 }
@@ -146,7 +153,7 @@ fn connection_flags() -> impl Iterator<Item = &'static Flag> {
 }
 
 /// Returns the settings that the command line gives for a new context.
-pub fn given(values: &ParsedFlags) -> Result<Settings, Failure> {
+pub fn given(values: &ParsedFlags) -> Result<Settings, ContextError> {
     let mut settings = Settings::new();
     for flag in connection_flags().filter(|flag| values.changed(flag.name)) {
         let text = match values.get(flag.name) {
@@ -165,7 +172,7 @@ pub fn given(values: &ParsedFlags) -> Result<Settings, Failure> {
 }
 
 /// Sets the flags that are neither on the command line nor in the environment from the selected context.
-pub fn apply(values: &mut ParsedFlags) -> Result<(), Failure> {
+pub fn apply(values: &mut ParsedFlags) -> Result<(), ContextError> {
     let named = values.text(FLAG);
     let contexts = match (values.changed(FLAG), named.is_empty()) {
         // An empty name means no context.
@@ -186,7 +193,8 @@ pub fn apply(values: &mut ParsedFlags) -> Result<(), Failure> {
     let stored = connection_flags().filter_map(|flag| Some((flag, settings.get(flag.name)?)));
     let stored: Vec<(&'static Flag, &String)> = stored.collect();
     let set = |values: &mut ParsedFlags, &(flag, text): &(&'static Flag, &String)| {
-        let invalid = |error| Failure::args(format!("context {name:?}, --{}: {error}", flag.name));
+        let invalid =
+            |error| ContextError::Value(format!("context {name:?}, --{}: {error}", flag.name));
         values.set(flag, text).map_err(invalid)
     };
     let mut own = ParsedFlags::new(connection_flags().collect());

@@ -1,35 +1,4 @@
-//! Fetches a member's `/metrics` and reads values from the page.
-
-use std::time::Duration;
-
-use ferrite_client::metrics::fetch;
-use ferrite_client::tls::ClientTls;
-use ferrite_net::url::{UrlParts, split_target};
-
-/// Time limit for fetching the page.
-const TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Fetches the metrics page of the member at an endpoint. `tls` is used for `https://`, and for an endpoint without a
-/// scheme.
-///
-/// # Errors
-/// A one-line description of the failure for the user.
-pub async fn page(endpoint: &str, tls: Option<&ClientTls>) -> Result<String, String> {
-    let (scheme, address) = split_target(endpoint);
-    let scheme = scheme.unwrap_or_default();
-    let address = UrlParts::after_scheme(address).host;
-    let encrypted = match &scheme.to_ascii_lowercase()[..] {
-        "http" => false,
-        "https" => true,
-        "" => tls.is_some(),
-        _ => return Err(format!("fetch error: unsupported scheme {scheme:?}")),
-    };
-    let page = tokio::time::timeout(TIMEOUT, fetch(address, encrypted, tls))
-        .await
-        .map_err(|_| "fetch error: timeout")?
-        .map_err(|error| format!("fetch error: {error}"))?;
-    Ok(String::from_utf8_lossy(page.body()).into_owned())
-}
+//! Reads values from a page of metrics in Prometheus' text format.
 
 /// Returns the samples of a metric: its labels as on the page (empty if there are none) and its value.
 pub fn lines<'a>(page: &'a str, metric: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
@@ -70,7 +39,7 @@ pub fn sum(page: &str, metric: &str) -> Option<f64> {
         .reduce(|a, b| a + b)
 }
 
-/// Returns a histogram: ascending upper bounds and their cumulative counts.
+/// Returns the sum of the histograms with this name: ascending upper bounds and their cumulative counts.
 pub fn histogram(page: &str, metric: &str) -> Vec<(f64, f64)> {
     let name = format!("{metric}_bucket");
     let mut buckets: Vec<(f64, f64)> = lines(page, &name)
@@ -84,6 +53,11 @@ pub fn histogram(page: &str, metric: &str) -> Vec<(f64, f64)> {
         })
         .collect();
     buckets.sort_by(|a, b| a.0.total_cmp(&b.0));
+    buckets.dedup_by(|next, first| {
+        let is_same = next.0.total_cmp(&first.0).is_eq();
+        first.1 += if is_same { next.1 } else { 0.0 };
+        is_same
+    });
     buckets
 }
 
