@@ -5,7 +5,7 @@ use std::process::Command;
 use clap::ValueEnum;
 
 use crate::error::{Error, Result};
-use crate::run::{cargo, run_visible, say};
+use crate::run::{cargo, on_path, run_visible, say};
 use crate::{
     FEATURES, PROFILE, clients, in_ci, manifests, node_tools, root, setup, target_dir, tools,
 };
@@ -31,6 +31,8 @@ pub enum Check {
     Go,
     /// ruff and mypy, on the examples
     Python,
+    /// oxlint and tsc, on the page of the console
+    Javascript,
     /// The chart, and the Kubernetes manifests
     Manifests,
     /// shellcheck
@@ -69,6 +71,7 @@ impl Check {
             ),
             Self::Go => go(),
             Self::Python => python(),
+            Self::Javascript => javascript(),
             Self::Shell => match tools::SHELLCHECK.for_check()? {
                 Some(shellcheck) => {
                     run_visible(Command::new(shellcheck).args(SCRIPTS).current_dir(root()))
@@ -175,6 +178,25 @@ fn python() -> Result<()> {
             .env("PYTHONPATH", libraries.join("aetcd"))
             .current_dir(examples),
     )
+}
+
+/// Lints and types of the console's page.
+fn javascript() -> Result<()> {
+    if on_path("npx").is_none() && !in_ci() {
+        say("a check is skipped: install Node.js 26");
+        return Ok(());
+    }
+    // Keys are bytes, so the page matches control characters on purpose.
+    let lints = "oxlint@1.101.0 --deny-warnings --allow=no-control-regex src/page";
+    for line in [lints, "--package=typescript@7.1.2 tsc --project ."] {
+        run_visible(
+            Command::new("npx")
+                .arg("--yes")
+                .args(line.split(' '))
+                .current_dir(root().join("crates/tools/console")),
+        )?;
+    }
+    Ok(())
 }
 
 /// Formats the source and applies the lints' own suggestions.

@@ -2,10 +2,16 @@
 
 import { h } from "./dom.js";
 
-/** Whether the open editor has changes that are not saved. */
+/**
+ * Whether the open editor has changes that are not saved.
+ * @type {() => boolean}
+ */
 export const hasDraft = () => document.querySelector(".editor[data-changed]") !== null;
 
-/** Resolves to true if there is no draft, or if the user gives it up. */
+/**
+ * Resolves to true if there is no draft, or if the user gives it up.
+ * @returns {Promise<boolean>}
+ */
 export function mayLeave() {
   if (!hasDraft()) return Promise.resolve(true);
   const { promise, resolve } = Promise.withResolvers();
@@ -19,7 +25,10 @@ export function mayLeave() {
   return promise;
 }
 
-/** Returns a handler that runs `action` if the draft may be lost. */
+/**
+ * Returns a handler that runs `action` if the draft may be lost.
+ * @type {(action: () => unknown) => () => Promise<void>}
+ */
 export const leaving = (action) => async () => {
   if (await mayLeave()) action();
 };

@@ -35,7 +35,7 @@ async function read(marked, count, signal) {
     leases.push(...await Promise.all(ids.slice(leases.length, leases.length + PAGE).map(describe)));
   }
   // A lease may have ended meanwhile.
-  return { leases: leases.filter((lease) => !(lease.left < 0)), total: ids.length, unread: ids.length - leases.length };
+  return { leases: leases.filter((lease) => !(lease.left < 0)), total: ids.length, unread: ids.length - leases.length, error: undefined };
 }
 
 /** Returns the rows of the locks, and the reasons why there may be more. */

@@ -5,12 +5,19 @@ import { prefixEnd, show as text, toPath } from "./bytes.js";
 import { duration, h, hex } from "./dom.js";
 import { summaries } from "./value.js";
 
+/** @typedef {{ id: string, left?: number, keys: string[] }} Lease */
+
 /** Most keys of a lock that are shown. */
 const CLIENTS = 50;
 
+/** @type {(key: string, name?: string) => HTMLElement} */
 export const link = (key, name = text(key)) => h("a", { class: "key", href: `#keys/${toPath(key)}` }, name);
 
-/** Returns the prefixes of the locks for which these leases have keys. */
+/**
+ * Returns the prefixes of the locks for which these leases have keys.
+ * @param {Lease[]} leases
+ * @returns {string[]}
+ */
 export function prefixesOf(leases) {
   const found = new Set();
   for (const { id, keys } of leases) {
@@ -22,6 +29,9 @@ export function prefixesOf(leases) {
 /**
  * Returns the row of a lock, or undefined if it is free. A client waits for every older key with the prefix, also for that of
  * a lock with a longer name. So the oldest key holds the lock.
+ * @param {string} prefix
+ * @param {Lease[]} leases
+ * @returns {Promise<HTMLElement | undefined>}
  */
 export async function lockRow(prefix, leases) {
   const { kvs, count } = await range(prefix, prefixEnd(prefix), { sort_target: "CREATE", sort_order: "ASCEND", limit: CLIENTS });

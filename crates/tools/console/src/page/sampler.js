@@ -119,7 +119,7 @@ async function askSilent(next) {
 }
 
 /** Returns `{ severity: "bad" | "warn" | "good", text }` for each finding of the local process, the worst first. */
-async function problemsOf({ error, members, endpoints }, findings) {
+async function problemsOf({ error = undefined, members, endpoints }, findings) {
   const refusal = [error, ...members.map((member) => member.refusal)].find((one) => one?.anonymous);
   if (refusal) return [{ severity: "warn", text: refusal.message }];
   if (!error) return (await findings).map(({ severity, text }) => ({ severity: SEVERITIES[severity], text }));
@@ -201,7 +201,7 @@ export async function sample() {
   if (previous) rates(next, previous);
   samples.push(next);
   if (samples.length > KEPT) samples.shift();
-  quorum.known.resolve();
+  quorum.known.resolve(undefined);
   for (const listener of listeners) listener(next);
 }
 

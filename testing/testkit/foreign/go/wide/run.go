@@ -24,8 +24,8 @@ type run struct {
 	programs string
 	// input is the standard input of the tools.
 	input []byte
-	dir      string
-	meter    meter
+	dir   string
+	meter meter
 	// flags start the member.
 	flags  []string
 	member *exec.Cmd
