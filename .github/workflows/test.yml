@@ -30,6 +30,9 @@ jobs:
       - uses: actions/setup-python@v7
         with:
           python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
       - uses: actions/setup-java@v6
         with:
           distribution: temurin

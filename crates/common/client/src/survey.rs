@@ -10,10 +10,19 @@ use futures_util::future::join_all;
 
 use crate::metrics::report;
 use crate::status::member_id;
-use crate::{pb, status_reader};
+use crate::{Client, pb, status_reader};
 
 /// Pause before a missing link is checked again. A member that has just started is still dialing the others.
 const LINK_PAUSE: Duration = Duration::from_secs(1);
+
+/// Time limit for the read that shows that a member is current.
+const READ_LIMIT: Duration = Duration::from_secs(2);
+
+/// Whether the only endpoint of this client serves a linearizable read.
+pub async fn serves(client: &Client) -> bool {
+    let read = tokio::time::timeout(READ_LIMIT, client.read_health()).await;
+    read.is_ok_and(|answer| answer.is_ok())
+}
 
 /// A member with data, and what it has answered.
 #[derive(Clone, Debug)]
@@ -64,7 +73,7 @@ impl Answer {
             status: self.status.ok(),
             listed: self.listed,
             report,
-            hash: None,
+            ..Member::default()
         }
     }
 }

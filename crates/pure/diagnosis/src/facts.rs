@@ -34,6 +34,8 @@ pub struct Member {
     pub error: String,
     /// Its metrics, if it shows them.
     pub report: Option<Report>,
+    /// Whether it has just served a linearizable read, if it was asked. That proves that it has every acknowledged write.
+    pub serves: Option<bool>,
     /// The hash of its data or why there is none, if it was asked.
     pub hash: Option<Result<Hash, String>>,
 }

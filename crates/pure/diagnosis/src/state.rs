@@ -55,6 +55,10 @@ fn quorum(facts: &Facts, found: &mut Findings) {
     if silent == 0 || asked == 0 {
         return;
     }
+    if answering == 0 && facts.members.iter().any(is_unled) {
+        let cause = "no member answered: there is no quorum, and a login needs one";
+        return found.add((Critical, Topic::Quorum), cause, START);
+    }
     if answering == 0 {
         // The cause may be this client's configuration, so say nothing about the cluster.
         let cause = format!(
@@ -133,14 +137,23 @@ fn learner(facts: &Facts, name: &str, id: u64, found: &mut Findings) {
     }
 }
 
-fn leadership(facts: &Facts, found: &mut Findings) {
-    // Without a quorum, a client cannot log in, and only the metrics tell the state.
-    let is_unled = |member: &&Member| match (&member.status, &member.report) {
+/// Without a quorum, a client cannot log in, and only the metrics tell the state.
+fn is_unled(member: &Member) -> bool {
+    match (&member.status, &member.report) {
         (Some(status), _) => status.leader == 0,
         (None, Some(report)) => !report.has_leader && report.waits.is_empty(),
         (None, None) => false,
-    };
-    let unled = Vec::from_iter(facts.members.iter().filter(is_unled).map(|it| &it.name[..]));
+    }
+}
+
+fn leadership(facts: &Facts, found: &mut Findings) {
+    let unled = Vec::from_iter(
+        facts
+            .members
+            .iter()
+            .filter(|it| is_unled(it))
+            .map(|it| &it.name[..]),
+    );
     if !unled.is_empty() {
         let is_led = facts.members.iter().any(Member::knows_leader);
         found.add(
@@ -203,7 +216,7 @@ fn of_silence(member: &Member, found: &mut Findings) {
             ),
             format!("start it, or run \"etcdctl member remove {:x}\"", pb.id),
         );
-    } else if !member.error.is_empty() && !waits {
+    } else if !member.error.is_empty() && !waits && !is_unled(member) {
         found.add(
             (Warning, Topic::Silence),
             format!("{} does not answer: {}", member.name, member.error),
@@ -230,6 +243,12 @@ fn of_status(facts: &Facts, member: &Member, status: &StatusResponse, found: &mu
             (Warning, Topic::Lag),
             format!("{name} is {behind} entries behind: its disk or its network is slow, or it has just started"),
             "wait until it has caught up",
+        );
+    } else if member.serves == Some(false) && status.leader != 0 {
+        found.add(
+            (Warning, Topic::Lag),
+            format!("{name} has not served a linearizable read in time: it is behind, or this user is refused"),
+            "wait until it has caught up, or pass --user",
         );
     }
     if status.is_learner {
@@ -285,9 +304,10 @@ fn hashes(facts: &Facts, found: &mut Findings) {
         match &member.hash {
             Some(Ok(hash)) => known.push((&member.name, hash)),
             Some(Err(why)) => found.add(
-                (Info, Topic::Data),
+                // A compaction may pass the revision at any time.
+                (if why.contains("compacted") { Info } else { Warning }, Topic::Data),
                 format!("the data of {} was not compared: {why}", member.name),
-                "try \"etcdctl endpoint hashkv --cluster\"",
+                "run the check again as a user with the role root, or with a longer --command-timeout",
             ),
             None => {}
         }

@@ -58,7 +58,7 @@ impl<'a> Voter<'a> {
         let lacks_writes = facts.has_one_copy() && !member.leads();
         [
             (status.leader == 0, "knows no leader"),
-            (facts.lag(status).is_some() || lacks_writes, "is behind"),
+            (member.serves != Some(true) || lacks_writes, "is behind"),
             (report.has_hanging_disk(), "has a hanging disk"),
             (
                 is_corrupt || report.is_damaged || report.data_differs,
@@ -100,6 +100,21 @@ pub fn without(facts: &Facts, id: u64) -> Option<Finding> {
     let all = (members.map(Voter::Member)).chain(facts.voting_witnesses().map(Voter::Witness));
     let (stopped, others): (Vec<_>, Vec<_>) = all.partition(|it| it.id() == id);
     let (name, voters) = (stopped.first()?.name(), facts.voters());
+    let mut found = Findings::default();
+    // Open connections outlive a certificate, so the cluster looks sound until a member starts again.
+    for (member, report) in facts.reports() {
+        for (file, _) in (report.certificates.iter()).filter(|(_, end)| *end < facts.unix_time) {
+            let cause = format!(
+                "the certificate {file} of {} has ended, so {name} may not connect again",
+                member.name
+            );
+            found.add(
+                (Critical, Topic::Certificate),
+                cause,
+                "copy a new one over it",
+            );
+        }
+    }
     let (mut sound, mut causes) = (Vec::new(), Vec::new());
     for voter in others {
         match voter.fault(facts) {
@@ -114,14 +129,13 @@ pub fn without(facts: &Facts, id: u64) -> Option<Finding> {
     let left = connected(sound, |one, other| one.missing_link(*other).is_some()).len();
     let result = format!("without {name}, {left} of {voters} voters are left, which is no quorum");
     let (cause, remedy) = match causes.is_empty() {
-        _ if left > voters / 2 => return None,
+        _ if left > voters / 2 => return found.worst_first().pop(),
         true => (result, "add members first, or accept that writes stop"),
         false => (
             format!("{result}: {}", causes.join(", ")),
             "mend that first",
         ),
     };
-    let mut found = Findings::default();
     found.add((Critical, Topic::Quorum), cause, remedy);
     found.worst_first().pop()
 }

@@ -42,6 +42,7 @@ fn cluster(size: u64) -> Facts {
             ..Default::default()
         }),
         report: report(1..=size, ""),
+        serves: Some(true),
         ..Member::default()
     };
     Facts {
@@ -199,6 +200,23 @@ fn each_fault_in_the_metrics_has_its_finding() {
 }
 
 #[test]
+fn a_member_that_knows_no_leader_explains_a_failed_login() {
+    let member = Member {
+        error: "context deadline exceeded".to_owned(),
+        report: Report::on("etcd_server_has_leader 0"),
+        ..Member::default()
+    };
+    let found = state(&Facts {
+        members: vec![member],
+        ..Facts::default()
+    });
+    assert!(
+        found.len() == 2 && found[0].cause.ends_with("a login needs one"),
+        "{found:#?}"
+    );
+}
+
+#[test]
 fn only_hashes_of_the_same_revisions_are_compared() {
     let with = |facts: &mut Facts, hashes: [(i64, u32); 3]| {
         for (member, (compacted, value)) in facts.members.iter_mut().zip(hashes) {
@@ -246,7 +264,7 @@ fn a_stop_needs_a_quorum_that_is_known_to_be_sound() {
     let faults: [fn(&mut Facts); 5] = [
         |it| it.members[1].status = None,
         |it| status(it).leader = 0,
-        |it| status(it).raft_applied_index = 0,
+        |it| it.members[1].serves = Some(false),
         |it| it.members[1].report = report(1..=5, "ferrite_database_damaged 1"),
         |it| it.members[1..3].iter_mut().for_each(|it| it.report = None),
     ];
@@ -255,6 +273,8 @@ fn a_stop_needs_a_quorum_that_is_known_to_be_sound() {
     }
     assert!(!may_stop(2, |_| {}) && !may_stop(3, |it| status(it).is_learner = true));
     assert!(may_stop(3, |it| it.members[0].status = None));
+    const ENDED: &str = r#"ferrite_certificate_expiry_timestamp_seconds{file="a"} 7"#;
+    assert!(!may_stop(5, |it| it.members[1].report = report(1..=5, ENDED)));
 }
 
 #[test]

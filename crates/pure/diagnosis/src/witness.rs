@@ -12,6 +12,8 @@ pub struct Witness {
     pub name: String,
     /// Its ID; 0 if only its endpoint is known.
     pub id: u64,
+    /// Whether it has answered at its own peer port.
+    pub has_answered: bool,
     /// Whether it has no vote.
     pub is_learner: bool,
     /// Whether any member reaches it; `None` without metrics.
@@ -58,6 +60,7 @@ impl Witness {
 
     /// Adds its own report. Without a leader, it does not learn that a member has caught up.
     pub fn add_own_report(&mut self, report: &Report) {
+        self.has_answered = true;
         self.has_one_copy |= report.has_one_copy && report.has_leader;
         self.is_stalled |= report.is_stalled;
     }

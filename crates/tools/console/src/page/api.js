@@ -96,10 +96,11 @@ function readable(kv) {
   };
 }
 
-/** Reads through the quorum. A page that has just been opened may find out meanwhile that there is none. It then reads from one member. */
+/** Reads through the quorum. If the sampler finds out meanwhile that there is none, reads from one member. */
 function readOrFallBack(body) {
   const read = call("kv/range", body);
-  const decided = quorum.known.promise.then(() => (quorum.lost ? call("kv/range", { ...body, serializable: true }) : read));
+  const again = () => (quorum.lost ? call("kv/range", { ...body, serializable: true }) : read);
+  const decided = quorum.known.promise.then(again).catch(again);
   return Promise.any([read, decided]).catch(({ errors }) => Promise.reject(errors.at(-1)));
 }
 

@@ -40,14 +40,18 @@ function fromHex(typed) {
  */
 function textArea(text, attributes) {
   const choice = h("select", { "aria-label": "Line ends" }, h("option", {}, "LF"), h("option", {}, "CRLF"));
+  const warning = h("span", { class: "warn", role: "status" });
   const follow = (first) => { if (first.includes("\n")) choice.value = first.includes("\r\n") ? "CRLF" : "LF"; };
   const area = h("textarea", { ...attributes, spellcheck: "false", value: text, onpaste: (event) => {
     const kept = area.value.slice(0, area.selectionStart) + area.value.slice(area.selectionEnd);
-    if (!kept.includes("\n")) follow(event.clipboardData.getData("text"));
+    const pasted = event.clipboardData.getData("text");
+    if (!kept.includes("\n")) follow(pasted);
+    const differs = choice.value === "CRLF" ? /\r(?!\n)|(?<!\r)\n/.test(pasted) : pasted.includes("\r");
+    warning.textContent = differs ? " The pasted text has other line ends, which are converted." : "";
   } });
   follow(text);
   const bytes = () => fromText(choice.value === "CRLF" ? area.value.replaceAll("\n", "\r\n") : area.value);
-  return { area, lineEnds: h("label", { class: "quiet" }, "Line ends ", choice), bytes };
+  return { area, lineEnds: h("label", { class: "quiet" }, "Line ends ", choice, warning), bytes };
 }
 
 /** Whether a text area keeps this text: it has no control characters, and one kind of line ends. */
@@ -112,7 +116,9 @@ export function editor(kv, done) {
 function ask(title, content, action, kind, act) {
   const messages = h("div", { role: "status" });
   const open = new AbortController();
-  const dialog = h("dialog", { onclose: () => { open.abort(); dialog.remove(); } },
+  // Escape does not drop a value that the user has typed.
+  const oncancel = (event) => { if (dialog.querySelector("textarea")?.value) event.preventDefault(); };
+  const dialog = h("dialog", { oncancel, onclose: () => { open.abort(); dialog.remove(); } },
     h("form", {
       onsubmit: async (event) => {
         event.preventDefault();

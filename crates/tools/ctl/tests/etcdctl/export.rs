@@ -37,7 +37,7 @@ fn an_import_writes_exact_bytes_or_nothing_and_an_export_returns_them() {
         let app = |line: &str, input: &str| ctl(&cluster, &format!("--user=app:x {line}"), input);
         for (input, cause) in [
             (file.clone(), "incomplete"),
-            (format!("{file}key other\nend"), "permission denied"),
+            (format!("{file}key other\nend"), "the key other: "),
             (large(1_700_000), "the value of app/large"),
         ] {
             let refused = app("import", &input);

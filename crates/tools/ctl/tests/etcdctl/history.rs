@@ -3,6 +3,17 @@
 use crate::common::{at_each, cluster_of, ctl_at};
 
 #[test]
+#[ignore = "needs ETCD_35_DIR"]
+fn history_refuses_an_etcd_that_may_end_it_early() {
+    let cluster = cluster_of(ferrite_testkit::ServerKind::Etcd35, 1, &[]);
+    let run = ctl_at(cluster.member(0).address(), &["history", "a"]);
+    assert!(
+        run.code == Some(4) && run.stderr.contains("cannot tell where"),
+        "{run:?}"
+    );
+}
+
+#[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn history_prints_each_change_since_the_compaction_and_ends() {
     at_each(|kind| {

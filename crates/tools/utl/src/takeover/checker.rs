@@ -223,6 +223,7 @@ mod tests {
                     ferrite: program == V374,
                 }),
                 report: report(0..5),
+                serves: Some(true),
             }),
         }
     }

@@ -7,7 +7,7 @@ use ferrite_cli::flags::ParsedFlags;
 use ferrite_client::status::{is_witness, plain_name};
 use ferrite_client::status_reader::{find, read_all};
 use ferrite_client::tls::ClientTls;
-use ferrite_client::{Client, Config, connect_errors, describe, metrics, pb};
+use ferrite_client::{Client, Config, connect_errors, describe, metrics, pb, survey};
 use ferrite_diagnosis::{Facts, Member, Report, Witness};
 use ferrite_membership::Version;
 
@@ -82,6 +82,8 @@ pub struct Answer {
     pub versions: Result<AdvertisedVersions, PeerPortError>,
     /// Its metrics, if it shows them.
     pub report: Option<Report>,
+    /// Whether it serves a linearizable read; `None` for a learner.
+    pub serves: Option<bool>,
 }
 
 impl Answer {
@@ -262,25 +264,30 @@ impl Cluster {
                 continue;
             }
             let found = find(&readings, member.id).cloned();
-            let (endpoint, answer) = match found.and_then(|it| Some((it.endpoint, it.status.ok()?)))
-            {
-                Some((endpoint, status)) => {
-                    let versions = self.peers.versions(&member.peer_urls, ANSWER).await;
-                    let report = metrics::report(&endpoint, self.http_tls.as_deref()).await;
-                    (
-                        endpoint,
-                        Ok(Answer {
-                            status,
-                            versions,
-                            report,
-                        }),
-                    )
-                }
-                None => (
-                    String::new(),
-                    Err("none of the endpoints given answers for it".to_owned()),
-                ),
-            };
+            let (endpoint, answer) =
+                match found.and_then(|it| Some((it.endpoint, it.client, it.status.ok()?))) {
+                    Some((endpoint, client, status)) => {
+                        let serves = match status.is_learner {
+                            true => None,
+                            false => Some(survey::serves(&client).await),
+                        };
+                        let versions = self.peers.versions(&member.peer_urls, ANSWER).await;
+                        let report = metrics::report(&endpoint, self.http_tls.as_deref()).await;
+                        (
+                            endpoint,
+                            Ok(Answer {
+                                status,
+                                versions,
+                                report,
+                                serves,
+                            }),
+                        )
+                    }
+                    None => (
+                        String::new(),
+                        Err("none of the endpoints given answers for it".to_owned()),
+                    ),
+                };
             observed.members.push(MemberStatus {
                 id: member.id,
                 name: member.name,
@@ -458,6 +465,7 @@ impl ClusterStatus {
             },
             status: it.answer.as_ref().ok().map(|it| it.status.clone()),
             report: it.answer.as_ref().ok().and_then(|it| it.report.clone()),
+            serves: it.answer.as_ref().ok().and_then(|it| it.serves),
             ..Member::default()
         };
         let witness = |it: &WitnessStatus| {

@@ -405,6 +405,20 @@ async fn tool_says(cluster: &Cluster, program: &str, command: &str, text: &str) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_member_may_stop_while_the_witness_hangs() {
+    let _shared = beside_others().await;
+    let cluster = two_sites(Ferrite, Ferrite).start().await;
+    third_voter(&cluster, "m2+witness").await;
+    let command = "check cluster --without=m1";
+    tool_says(&cluster, "etcdctl", command, "m1 may stop now").await;
+    cluster.member(WITNESS).pause();
+    let endpoints = ["--endpoints", cluster.member(0).endpoint()];
+    let words = Vec::from_iter(command.split(' ').chain(endpoints));
+    let text = run(&ferrite_program("etcdctl"), &words, WAIT_TIMEOUT).text();
+    assert!(text.contains("m1 may not stop now"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_takeover_names_the_missing_link_of_the_witness() {
     let _shared = beside_others().await;

@@ -19,6 +19,9 @@ use crate::session::Session;
 /// Time limit for a hash. A member of etcd reads its whole database for it.
 const HASH_LIMIT: Duration = Duration::from_secs(30);
 
+/// Time after which the members have noticed a witness that hangs. By default they close a connection after five seconds of silence.
+const WITNESS_SILENCE: Duration = Duration::from_secs(7);
+
 /// One endpoint.
 struct Asked {
     endpoint: String,
@@ -80,6 +83,18 @@ impl Asked {
     }
 }
 
+/// Finds out which voters are current.
+async fn add_reads(facts: &mut Facts, asked: &[Asked]) {
+    let reads = facts.members.iter_mut().map(async |member| {
+        let mut answers = asked.iter().filter_map(|it| it.answer.as_ref().ok());
+        let own = answers.find(|(_, it)| Some(it) == member.status.as_ref());
+        if let Some((client, _)) = own.filter(|(_, it)| !it.is_learner && it.leader != 0) {
+            member.serves = Some(survey::serves(client).await);
+        }
+    });
+    join_all(reads).await;
+}
+
 /// Adds the facts that need calls of their own: the hashes of the voters, and whether authentication is enabled.
 async fn add_details(facts: &mut Facts, asked: &[Asked], limit: Duration) {
     let answers = || asked.iter().filter_map(|it| it.answer.as_ref().ok());
@@ -129,6 +144,9 @@ pub async fn cluster(call: &Invocation) -> Result<(), Failure> {
         &call.words,
         "check cluster accepts no arguments; name members with --endpoints or --without",
     )?;
+    if call.values.changed("without") && call.values.text("without").is_empty() {
+        return Err(Failure::args("--without needs the name or ID of a member"));
+    }
     let session = &Session::open(call)?;
     let wants_json = session.printer.wants_json()?;
     let (list, asked) = ask_all(session).await?;
@@ -146,7 +164,7 @@ pub async fn cluster(call: &Invocation) -> Result<(), Failure> {
     }));
     if let Some(foreign) = unlisted.first().filter(|_| !list.is_empty()) {
         let text = format!(
-            "the endpoints belong to different clusters: {} is not in the member list of the others",
+            "{} is not in the member list, so it is a proxy or a member of another cluster; name the members themselves",
             foreign.endpoint
         );
         return Err(Failure::new(exit::ERROR, text));
@@ -154,6 +172,13 @@ pub async fn cluster(call: &Invocation) -> Result<(), Failure> {
     answers.extend(unlisted);
     let (witnesses, tls) = (Witness::all_in(&list), session.http_tls()?);
     let mut facts = survey::confirmed_facts(&answers, &witnesses, tls.as_deref()).await;
+    // The peer port of a witness may be closed to this client.
+    let is_doubtful = |it: &Witness| !it.has_answered && !it.is_away();
+    if call.values.changed("without") && facts.witnesses.iter().any(is_doubtful) {
+        tokio::time::sleep(WITNESS_SILENCE).await;
+        facts = survey::facts(&answers, &witnesses, tls.as_deref()).await;
+    }
+    add_reads(&mut facts, &asked).await;
     let (findings, is_safe, verdict) = match call.values.changed("without") {
         true => judge_stop(&facts, &list, &call.values.text("without"))?,
         false => {

@@ -45,7 +45,7 @@ struct Stopped {
     status: Status,
 }
 
-/// Sends one transaction for each batch of pairs, in order, and passes each batch to `answered`.
+/// Sends one transaction for each batch of pairs, in order, and passes each batch to `answered`. A refused batch is halved, down to the key that causes the refusal.
 async fn in_batches(
     client: &Client,
     pairs: &[Pair],
@@ -70,7 +70,11 @@ async fn in_batches(
                 answered(batch, response.into_inner());
                 done += batch.len();
             }
-            Err(status) if batch.len() > 1 && is_too_large(status.message()) => {
+            Err(status)
+                if batch.len() > 1
+                    && (is_too_large(status.message())
+                        || ServerError::PermissionDenied.is(&status)) =>
+            {
                 keys_max = batch.len() / 2
             }
             Err(status) => return Err(Stopped { done, status }),
@@ -87,7 +91,7 @@ async fn rehearse(client: &Client, pairs: &[Pair]) -> Result<(), Failure> {
     };
     let keys = Vec::from_iter(pairs.iter().map(|(key, _)| (key.clone(), Bytes::new())));
     let largest = Vec::from_iter(pairs.iter().max_by_key(|pair| size(pair)).cloned());
-    for (pairs, which) in [(keys, "the keys that begin at"), (largest, "the value of")] {
+    for (pairs, which) in [(keys, "the key"), (largest, "the value of")] {
         let refused = in_batches(client, &pairs, unused, |_, _| {}).await;
         refused.map_err(|Stopped { done, status }| {
             let (key, cause) = (shown(&pairs[done].0), describe(&status));
