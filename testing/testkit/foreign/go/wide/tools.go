@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
@@ -58,6 +59,36 @@ func exported(r *run) {
 	r.input = append(r.input, "end\n"...)
 }
 
+// backedUp fills the database while a continuous backup saves its changes.
+func backedUp(r *run) {
+	backup := r.command("ferrite-etcdutl", []string{"backup", "run", "saved", "--endpoints=" + r.endpoint()})
+	succeed(r.meter.start(backup))
+	// await returns when the backup has the last write.
+	await := func(name string) {
+		must(r.client.Put(r.ctx, name, "saved"))
+		for ; r.ctx.Err() == nil; time.Sleep(settle) {
+			// The command fails until the backup has its first snapshot.
+			if found, _ := r.command("ferrite-etcdutl", []string{"backup", "get", "saved", name}).Output(); len(found) > 0 {
+				return
+			}
+		}
+	}
+	await("before")
+	database(r)
+	await("after")
+	succeed(backup.Process.Signal(syscall.SIGTERM))
+	succeed(r.meter.wait(backup))
+}
+
+// savedHistory reads the history from the backup. etcd has no such backup, so there the member is asked.
+func savedHistory(r *run) {
+	line := "ferrite-etcdctl history --prefix "
+	if r.programs == *ferrite {
+		line = "ferrite-etcdutl backup history saved --prefix "
+	}
+	prints(1, line+prefix, prefix, databaseKeys)(r)
+}
+
 func toolRows() []row {
 	return []row{
 		{name: "compaction of 100,000 versions", prepare: overwritten, work: compact},
@@ -82,6 +113,7 @@ func toolRows() []row {
 			prints(50, fmt.Sprintf("ferrite-etcdctl check cluster --without %x", learner), "may stop now", 1)(r)
 		}},
 		{name: "`etcdctl history --prefix`, 100 MB", prepare: database, work: prints(1, "ferrite-etcdctl history --prefix "+prefix, prefix, databaseKeys)},
+		{name: "`etcdutl backup history`, 100 MB", prepare: backedUp, work: savedHistory},
 		{name: "`etcdctl export`, 100 MB", prepare: database, work: prints(1, "ferrite-etcdctl export --prefix "+prefix, prefix, databaseKeys)},
 		{name: "`etcdctl import`, 100 MB", prepare: exported, work: func(r *run) {
 			r.tool("ferrite-etcdctl import")

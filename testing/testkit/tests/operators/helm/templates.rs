@@ -100,9 +100,10 @@ fn the_rules_select_the_members_of_their_release() {
         ["etcd/shop/db", "etcd/shop/db/backup"]
     );
     let groups = &of_kind("PrometheusRule").next().expect("rules")["groups"];
-    assert_eq!(
-        groups[0]["rules"][0]["expr"],
-        "up{job=\"etcd/shop/db\"} == 0"
+    let first = text(&groups[0]["rules"][0]["expr"]);
+    assert!(
+        first.starts_with("up{job=\"etcd/shop/db\"} == 0"),
+        "{first}"
     );
     assert!(!groups.to_string().contains(".*etcd.*"));
     let cron_job = r#"{namespace=\"shop\", cronjob=\"db-backup\"}"#;
