@@ -16,6 +16,8 @@ const INTERVAL = 2000;
 /** The pause is at least this multiple of a reading's duration, so that many leases do not keep the members busy. */
 const PAUSE_FACTOR = 10;
 
+const pauseAfter = (begun) => Math.min(60_000, Math.max(INTERVAL, PAUSE_FACTOR * (Date.now() - begun)));
+
 /** Returns a lease with its keys. A lease whose keys are unknown has an `error`. */
 async function describe(id) {
   try {
@@ -65,11 +67,22 @@ export function show(main, marked, signal) {
   const headings = (...titles) => h("thead", {}, h("tr", {}, titles.map((title) => h("th", { scope: "col" }, title))));
   let pages = 1;
   let asked = 0;
+  let reading;
+  let nextReading = 0;
+  let pause = INTERVAL;
 
-  async function refresh() {
+  /** Draws the present state of the known locks. `readsLeases` also finds new ones, which takes a request for each lease. */
+  async function refresh(readsLeases = true) {
     const own = ++asked;
-    const answer = await read(marked, pages * SEARCHED, signal).catch((error) => ({ leases: [], total: 0, unread: 0, error }));
+    if (readsLeases) {
+      const begun = Date.now();
+      reading = read(marked, pages * SEARCHED, signal).catch((error) => ({ leases: [], total: 0, unread: 0, error }));
+      await reading;
+      nextReading = Date.now() + pauseAfter(begun);
+    }
+    const [answer, begun] = [await reading, Date.now()];
     const { rows, gaps } = await findLocks(answer);
+    pause = pauseAfter(begun);
     if (own !== asked || signal.aborted) return;
     if (answer.error) gaps.push(`the leases cannot be listed: ${answer.error.message}`);
     update(locks, rows);
@@ -81,15 +94,13 @@ export function show(main, marked, signal) {
   }
 
   main.append(
-    h("header", { class: "title" }, h("h1", {}, "Locks and elections"), h("button", { type: "button", onclick: refresh }, "Reload")),
+    h("header", { class: "title" }, h("h1", {}, "Locks and elections"), h("button", { type: "button", onclick: () => refresh() }, "Reload")),
     notes, h("table", { class: "cards" }, headings("Name", "Held by", "Waiting"), locks),
     h("h1", {}, "Leases"), found, h("table", { class: "cards" }, headings("Lease", "Ends in", "Keys"), list), more);
 
   (async () => {
     while (!signal.aborted) {
-      const begun = Date.now();
-      if (!document.hidden || asked === 0) await refresh();
-      const pause = Math.min(60_000, Math.max(INTERVAL, PAUSE_FACTOR * (Date.now() - begun)));
+      if (!document.hidden || asked === 0) await refresh(Date.now() >= nextReading);
       await new Promise((resolve) => { setTimeout(resolve, pause); });
     }
   })();

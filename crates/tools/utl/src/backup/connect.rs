@@ -83,7 +83,10 @@ pub async fn client(values: &ParsedFlags) -> Result<Client, Failure> {
             (Some(pair), _) => pair,
             (None, Some(password)) => (&user[..], &password[..]),
             (None, None) => {
-                return Err(Failure::new(BAD_ARGS, "--user must be name:password"));
+                return Err(Failure::new(
+                    BAD_ARGS,
+                    "--user must be name:password, also in a context; or set ETCDCTL_PASSWORD",
+                ));
             }
         };
         let login = client.login(name, password).await;

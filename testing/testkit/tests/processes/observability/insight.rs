@@ -430,7 +430,9 @@ async fn with_authentication_only_root_sees_keys() {
     }
     let refused = ctl(&cluster, 0, &["--user=app:password", "du"]);
     assert!(
-        refused.stderr.contains("needs the role root"),
+        refused
+            .stderr
+            .contains("Name a prefix that this user may read"),
         "{}",
         refused.text()
     );

@@ -295,6 +295,8 @@ const SECOND_STORE: &str = "etcd_debugging_store_";
 /// Ferrite's own.
 const NEW: &[&str] = &[
     "ferrite_compaction_held_bytes",
+    "ferrite_disk_free_bytes",
+    "ferrite_setting",
     "ferrite_memory_limit_bytes",
     "ferrite_memory_share_bytes",
     "ferrite_memory_used_bytes",

@@ -33,7 +33,13 @@ async fn ask(session: &Session, endpoint: String) -> Asked {
     let answer = async {
         let client = session.client_for(vec![endpoint.clone()], session.command_timeout());
         let client = (client.await).map_err(|it| it.cause.or(it.message).unwrap_or_default())?;
-        let status = client.status().await.map_err(|it| reason(&it))?;
+        let status = client
+            .status()
+            .await
+            .map_err(|it| match ServerError::NoUser.is(&it) {
+                true => "authentication is enabled, so pass --user".to_owned(),
+                false => reason(&it),
+            })?;
         Ok((client, status))
     };
     let answer = answer.await;
