@@ -61,7 +61,7 @@ func exported(r *run) {
 
 // backedUp fills the database while a continuous backup saves its changes.
 func backedUp(r *run) {
-	backup := r.command("ferrite-etcdutl", []string{"backup", "run", "saved", "--endpoints=" + r.endpoint()})
+	backup := r.command("ferrite-etcdutl", []string{"backup", "run", "saved", "--every=1s", "--endpoints=" + r.endpoint()})
 	succeed(r.meter.start(backup))
 	// await returns when the backup has the last write.
 	await := func(name string) {
