@@ -1,6 +1,8 @@
 //! Go's text formats, which scripts and log parsers may depend on: quoted strings, numbers, durations, sizes, URLs and
 //! error messages.
 
+use std::fmt::Write as _;
+
 pub mod address;
 mod text_file;
 pub mod url;
@@ -20,11 +22,16 @@ pub fn quote(bytes: &[u8]) -> String {
             quote_char(&mut out, c);
         }
         for byte in chunk.invalid() {
-            out.push_str(&format!("\\x{byte:02x}"));
+            escape(&mut out, 'x', u32::from(*byte), 2);
         }
     }
     out.push('"');
     out
+}
+
+/// Appends a backslash, the letter, and the code in hexadecimal digits.
+fn escape(out: &mut String, letter: char, code: u32, digits: usize) {
+    let _infallible = write!(out, "\\{letter}{code:0digits$x}");
 }
 
 fn quote_char(out: &mut String, c: char) {
@@ -39,9 +46,9 @@ fn quote_char(out: &mut String, c: char) {
         '\t' => out.push_str("\\t"),
         '\u{0b}' => out.push_str("\\v"),
         c if is_print(c) => out.push(c),
-        c if u32::from(c) < 0x80 => out.push_str(&format!("\\x{:02x}", u32::from(c))),
-        c if u32::from(c) < 0x10000 => out.push_str(&format!("\\u{:04x}", u32::from(c))),
-        c => out.push_str(&format!("\\U{:08x}", u32::from(c))),
+        c if u32::from(c) < 0x80 => escape(out, 'x', u32::from(c), 2),
+        c if u32::from(c) < 0x10000 => escape(out, 'u', u32::from(c), 4),
+        c => escape(out, 'U', u32::from(c), 8),
     }
 }
 
