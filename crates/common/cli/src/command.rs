@@ -27,6 +27,8 @@ pub struct Command<R: 'static> {
     pub action: Action<R>,
     pub(crate) help: &'static str,
     pub(crate) usage: &'static str,
+    pub(crate) takes_operands: bool,
+    pub(crate) refusal: Option<&'static str>,
     pub(crate) long_help: &'static str,
     pub(crate) flags: &'static [Flag],
     pub(crate) required: &'static [&'static str],
@@ -44,6 +46,8 @@ impl<R: Copy> Command<R> {
             action,
             help,
             usage: "",
+            takes_operands: false,
+            refusal: None,
             long_help: "",
             flags: &[],
             required: &[],
@@ -60,7 +64,7 @@ impl<R: Copy> Command<R> {
 
     /// Defines a command that only has subcommands. They inherit its flags.
     pub const fn group(name: &'static str, children: &'static [Self], help: &'static str) -> Self {
-        let group = Self::with_action(name, help, Action::Group).usage("<subcommand>");
+        let group = Self::with_action(name, help, Action::Group).operands("<subcommand>");
         Self { children, ..group }
     }
 
@@ -69,9 +73,21 @@ impl<R: Copy> Command<R> {
         Self { heading, ..self }
     }
 
-    /// Sets the arguments in the usage line, after the name.
+    /// Sets the usage line after the name, for a command that takes only flags.
     pub const fn usage(self, usage: &'static str) -> Self {
         Self { usage, ..self }
+    }
+
+    /// Sets the usage line of a command that takes operands. Its function counts them. All other commands refuse any operand.
+    pub const fn operands(mut self, usage: &'static str) -> Self {
+        self.takes_operands = true;
+        self.usage(usage)
+    }
+
+    /// Replaces the message with which the command refuses an operand.
+    pub const fn refusal(mut self, message: &'static str) -> Self {
+        self.refusal = Some(message);
+        self
     }
 
     /// Sets more help, for the command's own page.

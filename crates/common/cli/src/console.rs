@@ -3,8 +3,8 @@
 use std::io::{self, Write};
 use std::time::SystemTime;
 
-pub use ferrite_os::stdio::stdin;
 use ferrite_os::stdio::{stderr, stdout};
+pub use ferrite_os::stdio::{stdin, unbuffered_stdin};
 use time::OffsetDateTime;
 
 /// Exit code that shells report for a program that wrote to a closed pipe.

@@ -116,6 +116,8 @@ impl std::fmt::Display for Value {
 pub struct ParsedFlags {
     known: Vec<&'static Flag>,
     set: BTreeMap<&'static str, Value>,
+    /// The flags whose value a later argument has replaced.
+    repeated: Vec<&'static str>,
 }
 
 /// Why a command line cannot be parsed.
@@ -154,7 +156,7 @@ impl ParsedFlags {
     pub fn new(known: Vec<&'static Flag>) -> Self {
         Self {
             known,
-            set: BTreeMap::new(),
+            ..Self::default()
         }
     }
 
@@ -207,7 +209,10 @@ impl ParsedFlags {
                 Value::List(list)
             }
         };
-        self.set.insert(flag.name, value);
+        let earlier = self.set.insert(flag.name, value);
+        if earlier.is_some_and(|it| it != self.set[flag.name]) {
+            self.repeated.push(flag.name);
+        }
         Ok(())
     }
 
@@ -243,6 +248,9 @@ impl ParsedFlags {
                 }
             }
         }
+        if operands.len() > 1 {
+            self.refuse_detached_value(words)?;
+        }
         // With its bytes replaced, the value of a flag would name another file or another key.
         let is_invalid = |word: &Vec<u8>| str::from_utf8(word).is_err() && !operands.contains(word);
         match words.iter().position(is_invalid) {
@@ -252,6 +260,27 @@ impl ParsedFlags {
             ))),
             None => Ok(operands),
         }
+    }
+
+    /// In `del k --prev-kv true`, the last word would be the end of a range.
+    fn refuse_detached_value(&self, words: &[Vec<u8>]) -> Result<(), ParseError> {
+        let texts = words.iter().map(|it| String::from_utf8_lossy(it));
+        let texts = Vec::from_iter(texts.take_while(|it| it != "--"));
+        for [name, value] in texts.array_windows() {
+            let flag = name.strip_prefix("--").and_then(|it| self.long(it));
+            if flag.is_some_and(|it| it.kind == Kind::Bool) && (value == "true" || value == "false")
+            {
+                return Err(wrong(format!(
+                    "{name} takes no value after a space: write {name}={value}, or put -- before {value} if that is a key or a value"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a warning for each flag that has lost a value.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        self.repeated.iter().map(|name| repeated(name))
     }
 
     fn parse_short(
@@ -383,6 +412,11 @@ impl ParsedFlags {
             _ => Vec::new(),
         }
     }
+}
+
+/// The warning for a flag that is given again, with another value.
+pub fn repeated(name: &str) -> String {
+    format!("--{name} is given more than once; only its last value applies")
 }
 
 /// Formats the flags for a help page, one per line.

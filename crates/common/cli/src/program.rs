@@ -32,9 +32,11 @@ pub struct Program<R: 'static> {
     pub complete: fn(&CommandMatch<R>, &Request<'_>) -> Answer,
 }
 
-/// A mistake on the command line. The exit code is 1.
+/// A mistake on the command line.
 #[derive(Debug, Default)]
 pub struct UsageError {
+    /// The command takes no operands, and got one. The programs have a separate exit code for that.
+    pub is_surplus: bool,
     /// The text to print after `Error: `; `None` if everything has been printed already.
     pub message: Option<String>,
     /// Additional lines to print below the message.
@@ -44,6 +46,7 @@ pub struct UsageError {
 impl UsageError {
     fn with_hint(command: &str, message: String, advice: &str) -> Self {
         Self {
+            is_surplus: false,
             message: Some(message),
             hint: Some(format!("{advice}Run '{command} --help' for usage.")),
         }
@@ -125,6 +128,9 @@ impl<R: Copy> Program<R> {
             found.print_help();
             return Ok(None);
         };
+        for warning in call.values.warnings() {
+            console::err(&format!("Warning: {warning}"));
+        }
         match command.action {
             Action::Run(run) => return Ok(Some((run, call))),
             Action::Group => found.print_group(call.words.first())?,
@@ -145,7 +151,7 @@ impl<R: Copy> Program<R> {
         };
         Err(UsageError {
             message: Some(message),
-            hint: None,
+            ..UsageError::default()
         })
     }
 }
@@ -259,6 +265,7 @@ impl<R> CommandMatch<R> {
         if !missing.is_empty() {
             return refuse(format!("required flag(s) {missing} not set"), "");
         }
+        self.refuse_operand(words.first())?;
         Ok(Some(Invocation {
             values,
             words,
@@ -266,6 +273,26 @@ impl<R> CommandMatch<R> {
             inherited: self.flags_down_to(self.path.len().saturating_sub(1)),
             full_name,
         }))
+    }
+
+    /// Fails if the command takes no operands. The message does not repeat the operand, which may be a password.
+    fn refuse_operand(&self, operand: Option<&Vec<u8>>) -> Result<(), UsageError> {
+        let command = self.command().filter(|it| !it.takes_operands);
+        let (Some(command), Some(operand)) = (command, operand) else {
+            return Ok(());
+        };
+        let usual = || format!("{} command accepts no arguments", self.names().join(" "));
+        let is_switch_value = matches!(&operand[..], b"true" | b"false");
+        Err(UsageError {
+            is_surplus: true,
+            message: Some(command.refusal.map_or_else(usual, str::to_owned)),
+            hint: is_switch_value.then(|| {
+                format!(
+                    "A switch takes its value after =, as in --flag={}.",
+                    text(operand)
+                )
+            }),
+        })
     }
 
     fn flag_advice(&self, unknown: Option<&str>, first_word: Option<&str>) -> String {
@@ -282,24 +309,13 @@ impl<R> CommandMatch<R> {
         console::out((self.program.help)(self).as_bytes());
     }
 
-    /// For an unknown subcommand, etcd only prints the help and succeeds. Ferrite reports the word as well.
+    /// For an unknown subcommand, etcd prints the help and succeeds. Ferrite fails, so that a script does not go on.
     fn print_group(&self, word: Option<&Vec<u8>>) -> Result<(), UsageError> {
         self.print_help();
-        if let Some(word) = word {
-            let typed = text(word);
-            // Suggestions are for a text. Without them, the message shows the word's bytes.
-            let shown = match self.program.suggests_subcommands {
-                true => typed.as_bytes(),
-                false => word,
-            };
-            self.report(self.unknown(shown), &typed, &self.moved_hint(&typed));
-            // Fail for a command that etcd has removed, so that a script written for an older version does not
-            // continue and start an empty member.
-            if !self.moved_hint(&typed).is_empty() {
-                return Err(UsageError::default());
-            }
-        }
-        Ok(())
+        let Some(word) = word else { return Ok(()) };
+        let typed = text(word);
+        self.report(self.unknown(word), &typed, &self.moved_hint(&typed));
+        Err(UsageError::default())
     }
 
     /// An unknown topic is reported, and is no failure either.

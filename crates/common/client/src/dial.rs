@@ -28,7 +28,7 @@ use crate::probe;
 use crate::socket::{self, Failure};
 
 /// Servers answer more frequent pings with GOAWAY.
-const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
+pub const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 /// Flow-control window of a stream. It is large enough for the largest response without waiting for window updates.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// Flow-control window of the connection. h2 derives its limit for small frames from it.

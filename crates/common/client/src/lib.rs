@@ -40,6 +40,7 @@ mod watcher;
 pub use channel::Channel;
 pub use config::{Config, RetryPolicy};
 pub use connect_error::{ConnectCause, ConnectError};
+pub use dial::KEEPALIVE_TIME_MIN;
 pub use endpoint::Endpoint;
 pub use error::{
     ConfigError, ServerError, code_name, connect_errors, describe, is_known_error,

@@ -19,6 +19,14 @@ pub fn stdin() -> Blocking<io::StdinLock<'static>> {
     Blocking(io::stdin().lock())
 }
 
+/// Returns standard input without a buffer, so that the bytes after a line stay there for the next program.
+///
+/// # Errors
+/// The descriptor cannot be duplicated.
+pub fn unbuffered_stdin() -> io::Result<Blocking<std::fs::File>> {
+    Ok(Blocking(io::stdin().as_fd().try_clone_to_owned()?.into()))
+}
+
 /// Locks standard output.
 #[must_use]
 pub fn stdout() -> Blocking<io::StdoutLock<'static>> {

@@ -45,6 +45,7 @@ mod early_probes;
 mod error;
 mod peer_port;
 mod peer_threads;
+mod peer_urls;
 mod restart;
 mod witness;
 
@@ -148,7 +149,7 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
 
     let mut clients = None;
     let mut outcome = tokio::select! {
-        served = publish_and_serve(ports.client, &frontend) => {
+        served = publish_and_serve(config, ports.client, &frontend) => {
             clients = Some(served?);
             tokio::select! {
                 never = drain(&program, supervisor, &node, clients.as_ref()) => match never {},
@@ -546,6 +547,7 @@ fn serve_metrics(
 /// Publishes this member's attributes, then starts to serve clients. No client is served before the attributes are
 /// committed and applied, and the member has compared its data with that of the others.
 async fn publish_and_serve(
+    config: &Config,
     ports: Vec<BoundListener>,
     frontend: &Frontend,
 ) -> Result<ClientServer, RunError> {
@@ -555,6 +557,7 @@ async fn publish_and_serve(
         published = async {
             tasks::publish(node).await?;
             Process::of_member(supervisor, node).adopt_history();
+            peer_urls::reconcile(config, node).await;
             comparison::start(supervisor, node).await;
             Ok::<_, ferrite_node::Error>(())
         } => published,

@@ -4,12 +4,15 @@
 //! Durations have a unit or are nanoseconds, lists of URLs are one string, and unknown keys set nothing. Error messages
 //! are those of Go's YAML and JSON decoders, followed by the line and the cause.
 
+use std::time::Duration;
+
 use ferrite_cli::go_text;
 use ferrite_cli::removed_flags::replacement;
 
 use crate::feature_gates::Features;
 use crate::flags::{FLAGS, Flag, Kind};
 use crate::ignored_tls::{self, SECTIONS};
+use crate::mistakes::BARE_DURATION_MIN;
 use crate::successors::{self, Successor};
 use crate::urls::{parse_origins, parse_urls};
 use crate::yaml::{self, KeyLines, Yaml};
@@ -222,6 +225,8 @@ pub struct Contents {
     pub removed: Vec<(String, Successor)>,
     /// The keys that set nothing.
     pub unknown: Vec<UnknownKey>,
+    /// The keys whose duration is a small number without a unit, with that number.
+    pub(super) bare_durations: Vec<(String, u64)>,
     /// Where the keys are.
     pub(super) lines: KeyLines,
 }
@@ -268,8 +273,21 @@ pub fn parse(bytes: Vec<u8>) -> Result<Contents, FileError> {
         settings: settings(&tree).map_err(|mistake| mistake.explained(&text, &lines, &removed))?,
         removed,
         unknown: unknown_keys(&tree),
+        bare_durations: bare_durations(&tree),
         lines,
     })
+}
+
+fn bare_durations(tree: &Yaml) -> Vec<(String, u64)> {
+    let bare = |key: String| {
+        let Yaml::Int(number) = key.split('.').try_fold(tree, Yaml::get)? else {
+            return None;
+        };
+        let nanoseconds = u64::try_from(*number).ok().filter(|it| *it > 0)?;
+        (Duration::from_nanos(nanoseconds) < BARE_DURATION_MIN).then_some((key, nanoseconds))
+    };
+    let durations = FLAGS.iter().filter(|it| it.kind == Kind::Duration);
+    durations.filter_map(key_of).filter_map(bare).collect()
 }
 
 /// A value that its key does not accept.

@@ -23,7 +23,7 @@ pub const USAGE: &str = "Usage:
 
   etcd --config-file
     Read the configuration from a file in YAML or JSON. Other flags and environment variables are then ignored.
-    A duration in the file has a unit (10m), or is in nanoseconds.
+    A duration in the file has a unit (10m), or is 1000000 nanoseconds or more.
 ";
 
 /// Returns the list of flags for `--help`.
@@ -60,7 +60,7 @@ fn markdown() -> String {
          Each flag can be set as `-x=v`, `--x=v` or `--x v`, and by an environment variable: `ETCD_` and its name in capitals. A boolean flag is\n\
          enabled by `--x` and disabled by `--x=false`; a value after a space is not accepted. Durations are written as `100ms` or `1m30s`.\n\n\
          With `--config-file`, the file (YAML or JSON) sets everything, and other flags and variables are ignored. The key in the file is the\n\
-         flag's name, unless the last column names another. A duration in the file has a unit, as in `10m`, or is in nanoseconds.\n",
+         flag's name, unless the last column names another. A duration in the file has a unit, as in `10m`, or is a number of nanoseconds from 1000000 on.\n",
     );
     for group in GROUPS {
         out.push_str(&format!(

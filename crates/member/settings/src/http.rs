@@ -17,6 +17,8 @@ pub struct HttpSettings {
     pub hosts: Option<BTreeSet<String>>,
     /// Serve the debug and profiling pages.
     pub pprof: bool,
+    /// `--listen-client-http-urls`, for requests that arrive at a port for gRPC.
+    pub http_only_urls: String,
     /// Maximum number of concurrent calls of the JSON gateway; `None` disables it.
     pub gateway: Option<u64>,
 }
@@ -42,7 +44,11 @@ pub fn read(values: &Values) -> HttpSettings {
             own_names: own_names.map(str::to_owned).chain(further_names).collect(),
         },
         hosts: (!hosts.contains("*")).then_some(hosts),
-        pprof: values.bool("enable-pprof") || values.text("log-level") == "debug",
+        pprof: match values.is_set("enable-pprof") {
+            true => values.bool("enable-pprof"),
+            false => values.text("log-level") == "debug",
+        },
+        http_only_urls: values.text("listen-client-http-urls").to_owned(),
         gateway: values
             .bool("enable-grpc-gateway")
             .then(|| values.unsigned("max-concurrent-streams")),

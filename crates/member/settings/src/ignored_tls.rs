@@ -61,22 +61,6 @@ pub enum IgnoredSetting {
         /// The key that was probably meant.
         meant: Option<String>,
     },
-    /// Only the last one of equal keys applies.
-    #[error("the key {key} in {place} replaces an earlier one; keep one of them")]
-    Repeated {
-        /// The key.
-        key: String,
-        /// The file, with the line.
-        place: String,
-    },
-    /// Only the first YAML document of the file applies.
-    #[error("the key {key} in {place} sets nothing; remove the line --- above it")]
-    LaterDocument {
-        /// The key.
-        key: String,
-        /// The file, with the line.
-        place: String,
-    },
     /// A flag or a variable has another value than the configuration file.
     #[error("{name} is ignored beside --config-file; remove it, and set {key} in the file")]
     BesideFile {
@@ -111,11 +95,6 @@ pub(super) fn flags() -> impl Iterator<Item = &'static str> {
 /// for their clients, so the other flags do not count.
 pub(super) fn misspelled_check(name: &str) -> Option<&'static str> {
     resembled(CHECKS, name).or(resembled(&["cluster-secret"], name).map(|_| "cluster-secret-file"))
-}
-
-/// Whether a top-level key of the file decides whom a port admits.
-pub(super) fn is_about_checks(key: &str) -> bool {
-    (SECTIONS.iter().chain(CHECKS)).any(|it| it.eq_ignore_ascii_case(key))
 }
 
 /// Whether an unknown key in the sections `above` of the file `tree` is meant for TLS.

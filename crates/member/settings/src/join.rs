@@ -56,10 +56,6 @@ pub(super) fn read(
     warnings: &mut Vec<String>,
 ) -> Result<Option<JoinConfig>, String> {
     if !is_on(values) {
-        // Scripts for etcd use variables such as `ETCD_CLUSTER_SIZE` for themselves, so this is no error.
-        if values.is_set("cluster-size") || values.bool("auto-init") {
-            warnings.push("--cluster-size and --auto-init have no effect without --join".into());
-        }
         return Ok(None);
     }
     if let Some(flag) = ["discovery-srv", "discovery-token"]

@@ -11,13 +11,16 @@ pub mod flag_docs;
 pub mod flags;
 pub mod http;
 pub mod ignored_tls;
+pub mod ineffective;
 mod join;
 pub mod limits_file;
 pub mod listeners;
 pub mod log;
+pub mod mistakes;
 mod own_address;
 pub mod processors;
 pub mod proxy_flags;
+mod source;
 pub mod spans;
 mod successors;
 pub mod tls;
@@ -163,7 +166,9 @@ pub fn read(
     let max_learners = usize::try_from(max_learners)
         .map_err(|_| format!("--max-learners must be 0 or more (set to {max_learners})"))?;
     join::check_empty(values)?;
-    tls_rule::check(values)?;
+    if let all @ [_, ..] = &mistakes::of_member(values)[..] {
+        return Err(all.join(". Also, ").into());
+    }
     let mut urls = Addresses::read(values, &mut warnings)?;
     check_cluster_state(values)?;
     check_election_timeout(values)?;
@@ -376,6 +381,7 @@ fn check_election_timeout(values: &Values) -> Result<(), String> {
 
 /// Warns about values that are accepted, but unknown, not advised or deprecated.
 fn warn_about_values(values: &Values, warnings: &mut Vec<String>) {
+    warnings.extend(ineffective::of_member(values));
     let metrics = values.text("metrics");
     if !METRICS.contains(&metrics) {
         warnings.push(format!(
@@ -642,8 +648,7 @@ fn retention_error(why: &str) -> ConfigError {
     ConfigError::Start(format!("error parsing CompactionRetention: {why}"))
 }
 
-/// Parses `--auto-compaction-retention` in the unit of `--auto-compaction-mode`. A value with a time unit is a number
-/// of nanoseconds in both modes, as in etcd.
+/// Parses `--auto-compaction-retention` in the unit of `--auto-compaction-mode`.
 fn auto_compaction(values: &Values) -> Result<Option<Retention>, ConfigError> {
     let mode = values.text("auto-compaction-mode");
     let text = match values.text("auto-compaction-retention") {

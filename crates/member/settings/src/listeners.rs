@@ -9,7 +9,7 @@ use crate::values::Values;
 const KEEPALIVE_MIN_TIME_DEFAULT: Duration = Duration::from_secs(300);
 
 /// Minimum interval between pings of the server, as in gRPC.
-const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
+pub(super) const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Settings of the listeners.
 #[derive(Debug, Clone, Default)]

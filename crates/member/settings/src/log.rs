@@ -6,6 +6,9 @@ use tracing::Level;
 
 use crate::values::Values;
 
+/// The keys of `--log-rotation-config-json`.
+pub(super) const ROTATION_KEYS: [&str; 5] =
+    ["maxsize", "maxage", "maxbackups", "localtime", "compress"];
 /// Default size at which a log file is rotated.
 const MAX_SIZE_MB: u64 = 100;
 
@@ -252,10 +255,6 @@ pub fn read_log_config(values: &Values) -> Result<LogConfig, String> {
             "running with systemd/journal but other '--log-outputs' values ([{}]) are configured with 'default'; override 'default' value with something else",
             names.join(" ")
         ));
-    }
-    // As in etcd, `/dev/null` discards the lines of all outputs.
-    if names.contains(&"/dev/null") {
-        names = vec!["/dev/null"];
     }
     let mut targets = Vec::new();
     for name in names {

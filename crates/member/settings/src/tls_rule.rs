@@ -6,9 +6,9 @@
 
 use ferrite_cli::flags::ParsedFlags;
 
-use crate::file::{self, CLIENT_ALLOWED_CN};
-use crate::flags;
+use crate::file::CLIENT_ALLOWED_CN;
 use crate::ignored_tls::IgnoredSetting;
+use crate::source::Source;
 use crate::urls::Url;
 use crate::values::Values;
 
@@ -109,47 +109,6 @@ const PROXY: Port = Port {
     ..CLIENT
 };
 
-/// The settings of a member or of the proxy.
-trait Source {
-    /// Whether a flag has a value that is not empty.
-    fn has(&self, flag: &str) -> bool;
-    /// Whether a switch is on.
-    fn is_on(&self, flag: &str) -> bool;
-    /// Returns a flag as the operator writes it.
-    fn name(&self, flag: &str) -> String;
-}
-
-impl Source for Values {
-    fn has(&self, flag: &str) -> bool {
-        !self.text(flag).is_empty()
-    }
-
-    fn is_on(&self, flag: &str) -> bool {
-        self.bool(flag)
-    }
-
-    fn name(&self, flag: &str) -> String {
-        match self.is_from_file() {
-            true => (flags::find(flag).and_then(file::key_of)).unwrap_or_else(|| flag.to_owned()),
-            false => format!("--{flag}"),
-        }
-    }
-}
-
-impl Source for ParsedFlags {
-    fn has(&self, flag: &str) -> bool {
-        !self.text(flag).is_empty()
-    }
-
-    fn is_on(&self, flag: &str) -> bool {
-        self.bool(flag)
-    }
-
-    fn name(&self, flag: &str) -> String {
-        format!("--{flag}")
-    }
-}
-
 impl Port {
     /// Returns the first flag that asks for a check of the callers' certificates.
     fn asked(&self, source: &impl Source) -> Option<&'static str> {
@@ -194,7 +153,7 @@ impl Port {
     }
 }
 
-fn has_tls_url(values: &Values, flag: &str) -> bool {
+pub(super) fn has_tls_url(values: &Values, flag: &str) -> bool {
     values.urls(flag).iter().any(Url::is_encrypted)
 }
 
@@ -233,16 +192,4 @@ pub fn member_faults(values: &Values) -> Vec<Fault> {
 /// Returns the fault in the flags of the gRPC proxy. With a certificate, its only address uses TLS.
 pub fn proxy_fault(values: &ParsedFlags) -> Option<Fault> {
     PROXY.missing_files(values)
-}
-
-/// Applies the rule to a member or a witness.
-///
-/// # Errors
-/// Returns all faults in one message.
-pub(super) fn check(values: &Values) -> Result<(), String> {
-    let faults = Vec::from_iter(member_faults(values).iter().map(Fault::to_string));
-    match faults.is_empty() {
-        true => Ok(()),
-        false => Err(faults.join(". Also, ")),
-    }
 }

@@ -15,6 +15,8 @@ use crate::feature_gates::Features;
 use crate::file::{self, FileError};
 use crate::flags::{FLAGS, Flag, Kind, env_name, find};
 use crate::ignored_tls::{self, IgnoredSetting};
+use crate::mistakes::FileMistake;
+use crate::source::is_same;
 use crate::successors::Successor;
 use crate::urls::{Url, parse_origins, parse_urls};
 
@@ -65,6 +67,10 @@ pub enum FlagNotice {
         /// The key that was probably meant.
         suggestion: Option<String>,
     },
+    /// A flag or variable that asks for something else than the configuration file.
+    BesideFile(String),
+    /// A flag that is on the command line again, with another value.
+    Repeated(&'static str),
     /// `ETCD_VERSION` sets no flag, but is common in containers.
     Version(String),
 }
@@ -110,6 +116,12 @@ impl FlagNotice {
                 "did-you-mean" = suggestion.as_deref().unwrap_or_default(),
                 "unknown key in the configuration file; it sets nothing"
             ),
+            FlagNotice::BesideFile(name) => {
+                tracing::warn!("{name} has no effect beside --config-file; set it in the file");
+            }
+            FlagNotice::Repeated(name) => {
+                tracing::warn!("{}", ferrite_cli::flags::repeated(name));
+            }
             FlagNotice::Version(value) => tracing::warn!(
                 key = "ETCD_VERSION",
                 value,
@@ -130,6 +142,8 @@ pub struct Values {
     pub notices: Vec<FlagNotice>,
     /// Settings that are meant for TLS, and set nothing.
     pub(super) ignored_tls: Vec<IgnoredSetting>,
+    /// What the configuration file does not say as it is meant.
+    pub(super) file_mistakes: Vec<FileMistake>,
     file: Option<String>,
     /// The command line begins with `witness`.
     pub is_witness: bool,
@@ -217,7 +231,7 @@ impl Values {
         };
         if !file.is_empty() {
             let mut filed = Values::from_file(&locate(file))?;
-            filed.note_tls_beside_file(&values, &variables);
+            filed.note_beside_file(&values, &variables);
             return filed.with_secrets_apart();
         }
         values.read_variables(variables.clone(), &mut removed_gates)?;
@@ -242,23 +256,29 @@ impl Values {
         Ok(self)
     }
 
-    /// Notes the TLS flags and variables that ask for something else than the configuration file.
-    fn note_tls_beside_file(&mut self, arguments: &Values, variables: &BTreeMap<String, String>) {
-        for flag in ignored_tls::flags().filter_map(find) {
-            let filed = self.text(flag.name).replace(file::LIST_SEPARATOR, ",");
-            let differs = |value: &&String| match flag.kind {
-                Kind::Bool => go_text::parse_bool(value).unwrap_or(true) && filed != "true",
-                _ => **value != filed && *value != flag.default,
-            };
+    /// Notes the flags and variables that ask for something else than the configuration file.
+    fn note_beside_file(&mut self, arguments: &Values, variables: &BTreeMap<String, String>) {
+        for flag in FLAGS
+            .iter()
+            .filter(|it| !["config-file", "version"].contains(&it.name))
+        {
             let variable = env_name(flag.name);
             for (value, name) in [
                 (arguments.given.get(flag.name), format!("--{}", flag.name)),
                 (variables.get(&variable), variable),
             ] {
-                if value.filter(|it| !it.is_empty()).filter(differs).is_some() {
+                let differs = |value: &str, other: &str| !is_same(flag.name, value, other);
+                let Some(value) =
+                    value.filter(|it| !it.is_empty() && differs(it, self.text(flag.name)))
+                else {
+                    continue;
+                };
+                if ignored_tls::flags().any(|it| it == flag.name) && differs(value, flag.default) {
                     let key = file::key_of(flag).unwrap_or_default();
                     let ignored = IgnoredSetting::BesideFile { name, key };
                     self.ignored_tls.push(ignored);
+                } else {
+                    self.notices.push(FlagNotice::BesideFile(name));
                 }
             }
         }
@@ -332,7 +352,11 @@ impl Values {
                 Kind::Urls if value.is_empty() => self.text(flag.name).to_owned(),
                 _ => value,
             };
-            self.given.insert(flag.name, value);
+            let adds = flag.kind == Kind::Gates || flag.name == "join";
+            let earlier = self.given.insert(flag.name, value.clone());
+            if earlier.is_some_and(|it| !adds && !is_same(flag.name, &it, &value)) {
+                self.notices.push(FlagNotice::Repeated(flag.name));
+            }
         }
         Ok(removed_gates)
     }
@@ -369,19 +393,20 @@ impl Values {
             name: key,
             successor: successor.line(),
         }));
-        let repeated = contents.lines.repeated().into_iter();
-        let repeated = repeated.filter(|(top, ..)| ignored_tls::is_about_checks(top));
-        let mut ignored_tls =
-            Vec::from_iter(repeated.map(|(_, key, line)| IgnoredSetting::Repeated {
-                key: key.to_owned(),
-                place: format!("{path}:{line}"),
-            }));
-        let later = contents.lines.in_later_documents();
-        let later = later.filter(|(key, _)| ignored_tls::is_about_checks(key));
-        ignored_tls.extend(later.map(|(key, line)| IgnoredSetting::LaterDocument {
-            key: key.to_owned(),
-            place: format!("{path}:{line}"),
-        }));
+        let place = |line: Option<usize>| line.map_or(path.to_owned(), |it| format!("{path}:{it}"));
+        let at = |(key, line): (&str, usize)| (key.to_owned(), place(Some(line)));
+        let mut file_mistakes = Vec::new();
+        for (key, place) in contents.lines.repeated().map(at) {
+            file_mistakes.push(FileMistake::Repeated { key, place });
+        }
+        for (key, place) in contents.lines.in_later_documents().map(at).take(1) {
+            file_mistakes.push(FileMistake::LaterDocument { key, place });
+        }
+        for (key, number) in contents.bare_durations {
+            let place = place(contents.lines.find(&key));
+            file_mistakes.push(FileMistake::Nanoseconds { key, place, number });
+        }
+        let mut ignored_tls = Vec::new();
         let has_peer_ca = (contents.settings.iter())
             .any(|(flag, value)| *flag == "peer-trusted-ca-file" && !value.is_empty());
         for unknown in contents.unknown {
@@ -392,7 +417,7 @@ impl Values {
             if unknown.is_tls && !is_implied {
                 ignored_tls.push(IgnoredSetting::Key {
                     key: unknown.key.clone(),
-                    place: line.map_or_else(|| path.to_owned(), |line| format!("{path}:{line}")),
+                    place: place(line),
                     meant: unknown.suggestion.clone(),
                 });
             }
@@ -409,6 +434,7 @@ impl Values {
             secrets: BTreeMap::new(),
             notices,
             ignored_tls,
+            file_mistakes,
             file: Some(path.to_owned()),
             is_witness: false,
         })

@@ -34,6 +34,13 @@ pub enum Yaml {
 }
 
 impl Yaml {
+    /// Returns the value of a mapping's key, whatever its case.
+    pub(super) fn get(&self, key: &str) -> Option<&Yaml> {
+        let Yaml::Map(map) = self else { return None };
+        let found = map.iter().rfind(|it| it.0.eq_ignore_ascii_case(key));
+        found.map(|it| &it.1)
+    }
+
     /// Describes the value like Go's JSON decoder.
     pub fn kind(&self) -> String {
         match self {
@@ -50,11 +57,11 @@ impl Yaml {
 
 /// The lines of a document's keys.
 #[derive(Debug, Default)]
-pub(super) struct KeyLines(
-    Vec<KeyLine>,
+pub(super) struct KeyLines {
+    first: Vec<KeyLine>,
     /// The keys of later documents, which set nothing.
-    Vec<KeyLine>,
-);
+    later: Vec<KeyLine>,
+}
 
 #[derive(Debug)]
 struct KeyLine {
@@ -62,6 +69,8 @@ struct KeyLine {
     parent: Option<usize>,
     key: String,
     line: usize,
+    /// Its mapping has had this key before, with another value.
+    replaces: bool,
 }
 
 impl KeyLines {
@@ -69,34 +78,29 @@ impl KeyLines {
     pub(super) fn of(text: &str) -> Self {
         let mut reader = Reader::new(text);
         let mut is_valid = reader.document().is_ok();
-        let first = reader.keys.0.len();
+        let first = reader.keys.first.len();
         while is_valid && matches!(reader.next(), Ok(Some(Event::DocumentEnd))) {
             is_valid = reader.document().is_ok();
         }
-        let later = reader.keys.0.split_off(first);
-        KeyLines(reader.keys.0, later)
+        reader.keys.later = reader.keys.first.split_off(first);
+        reader.keys
     }
 
-    /// Returns each key that its mapping has had before: the key above it, or itself at the top; the key, and its line.
-    pub(super) fn repeated(&self) -> Vec<(&str, &str, usize)> {
-        let mut seen = std::collections::BTreeSet::new();
-        let again =
-            (self.0.iter()).filter(|it| !seen.insert((it.parent, it.key.to_ascii_lowercase())));
-        let top = |one: &KeyLine| one.parent.and_then(|it| self.0.get(it));
-        again
-            .map(|it| (top(it).unwrap_or(it).key.as_str(), it.key.as_str(), it.line))
-            .collect()
+    /// Returns the keys that replace an earlier value, with their lines.
+    pub(super) fn repeated(&self) -> impl Iterator<Item = (&str, usize)> {
+        let again = self.first.iter().filter(|it| it.replaces);
+        again.map(|it| (it.key.as_str(), it.line))
     }
 
     /// Returns the top-level keys of later documents, with their lines.
     pub(super) fn in_later_documents(&self) -> impl Iterator<Item = (&str, usize)> {
-        let top = self.1.iter().filter(|it| it.parent.is_none());
+        let top = self.later.iter().filter(|it| it.parent.is_none());
         top.map(|it| (it.key.as_str(), it.line))
     }
 
     /// Returns the line of `section.key`. For a key that an alias has added, returns the line that defines it.
     pub(super) fn find(&self, path: &str) -> Option<usize> {
-        let last = |wanted: &dyn Fn(&KeyLine) -> bool| self.0.iter().rposition(wanted);
+        let last = |wanted: &dyn Fn(&KeyLine) -> bool| self.first.iter().rposition(wanted);
         let mut found = last(&|one| one.parent.is_none() && one.key == path);
         if found.is_none() {
             for key in path.split('.') {
@@ -105,7 +109,7 @@ impl KeyLines {
                 found = own.or_else(|| last(&is_named)).or(found);
             }
         }
-        Some(self.0.get(found?)?.line)
+        Some(self.first.get(found?)?.line)
     }
 }
 
@@ -282,17 +286,22 @@ impl<'a> Reader<'a> {
                     return Err(format!("line {}: invalid map key", self.line));
                 }
             };
-            let parent = self.parent.replace(self.keys.0.len());
-            self.keys.0.push(KeyLine {
+            let index = self.keys.first.len();
+            let parent = self.parent.replace(index);
+            self.keys.first.push(KeyLine {
                 parent,
                 key: key.clone(),
                 line: self.line,
+                replaces: false,
             });
             let value = match self.next()? {
                 Some(event) => self.value(event, depth + 1)?,
                 None => return Err("unexpected end of stream".into()),
             };
             self.parent = parent;
+            self.keys.first[index].replaces = (map.iter()).any(|(known, old)| {
+                known.eq_ignore_ascii_case(&key) && *old != value && *old != Yaml::Null
+            });
             map.retain(|(known, _)| *known != key);
             map.push((key, value));
         }

@@ -165,6 +165,19 @@ impl State {
         }
     }
 
+    /// Whether a role has another permission for exactly this range, which allows more than `granted` does.
+    pub fn outlasts_grant(&self, role: &str, granted: &authpb::Permission) -> bool {
+        let held = self.roles.get(role.as_bytes());
+        granted.perm_type() != Type::Readwrite
+            && held
+                .into_iter()
+                .flat_map(|it| &it.key_permission)
+                .any(|it| {
+                    (&it.key, &it.range_end) == (&granted.key, &granted.range_end)
+                        && it.perm_type != granted.perm_type
+                })
+    }
+
     /// Checks whether the user may write this key.
     ///
     /// # Errors

@@ -41,6 +41,7 @@ pub mod machine;
 pub mod member_lists;
 pub mod observation;
 pub mod orders;
+pub mod peer_urls;
 mod reason;
 pub mod record;
 pub mod rejoin;

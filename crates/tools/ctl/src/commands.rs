@@ -58,13 +58,15 @@ const ASKS_PASSWORD: Flag = flag(
     "interactive",
     Bool,
     "true",
-    "ask for the password; else it is read from standard input in silence",
+    "ask for the password; otherwise it is the first line of standard input",
 );
 
 static ALL_MEMBERS: [Flag; 1] = [switch(
     "cluster",
     "ask every member of the cluster, not only the endpoints given",
 )];
+
+const NAMES_MEMBERS: &str = "this command accepts no arguments; name members with --endpoints";
 
 static PERMISSION: [Flag; 2] = [
     switch("prefix", "the keys that begin with <key>"),
@@ -99,7 +101,7 @@ const fn command(name: &'static str, run: Run, help: &'static str) -> Command<Ru
 
 static COMMANDS: &[Command<Run>] = &[
     command("get", run!(kv::get), "Reads a key, or the keys of a range")
-        .usage("[options] <key> [range_end]")
+        .operands("[options] <key> [range_end]")
         .heading(KEY_VALUE)
         .flags(GET)
         .examples(&[
@@ -120,7 +122,7 @@ static COMMANDS: &[Command<Run>] = &[
             ),
         ]),
     command("put", run!(kv::put), "Writes a key")
-        .usage("[options] <key> <value> (<value> can also be given from stdin)")
+        .operands("[options] <key> <value> (<value> can also be given from stdin)")
         .heading(KEY_VALUE)
         .long_help("Without <value> the value is read from standard input, to its end.\nA value that begins with a dash goes after two dashes: put <key> -- <value>")
         .flags(PUT)
@@ -138,7 +140,7 @@ static COMMANDS: &[Command<Run>] = &[
         run!(kv::del),
         "Deletes a key, or the keys of the range [key, range_end)",
     )
-    .usage("[options] <key> [range_end]")
+    .operands("[options] <key> [range_end]")
     .heading(KEY_VALUE)
     .flags(DEL)
     .examples(&[
@@ -162,8 +164,9 @@ static COMMANDS: &[Command<Run>] = &[
     )
     .usage("[options]")
     .heading(KEY_VALUE)
-    .long_help("Standard input holds three parts, each ended by an empty line: comparisons, requests to run if\nall of them hold, requests to run if not. A comparison looks like this:  mod(\"key\") > \"0\"\nIts target is one of ver, c, m, val, lease (or version, create, mod, value); its operator one of\n= != < >. A request is a put, get or del command.")
+    .long_help("Standard input holds three parts, with an empty line between them: comparisons, requests to run if\nall of them hold, requests to run if not. A comparison looks like this:  mod(\"key\") > \"0\"\nIts target is one of ver, c, m, val, lease (or version, create, mod, value); its operator one of\n= != < >. A request is a put, get or del command.")
     .flags(&[switch("interactive", "ask for each part").short('i')])
+    .refusal("txn command does not accept argument")
     .examples(&[
         ("Asked for line by line", "etcdctl txn -i"),
         (
@@ -176,7 +179,7 @@ static COMMANDS: &[Command<Run>] = &[
         run!(kv::compaction),
         "Forgets the history before a revision",
     )
-    .usage("[options] <revision>")
+    .operands("[options] <revision>")
     .heading(KEY_VALUE)
     .flags(&[switch(
         "physical",
@@ -201,6 +204,7 @@ static COMMANDS: &[Command<Run>] = &[
     .usage("[options]")
     .heading(MAINTENANCE)
     .flags(&ALL_MEMBERS)
+    .refusal(NAMES_MEMBERS)
     .examples(&[(
         "Give the free space of every member back",
         "etcdctl defrag --cluster --command-timeout=60s",
@@ -217,14 +221,14 @@ static COMMANDS: &[Command<Run>] = &[
         run!(maintenance::move_leader),
         "Hands the leadership to another member",
     )
-    .usage("<transferee-member-id>")
+    .operands("<transferee-member-id>")
     .heading(MAINTENANCE)
     .examples(&[(
         "Before its machine is taken down; the endpoint is the leader's",
         "etcdctl --endpoints etcd-00:2379 move-leader 8211f1d0f64f3269",
     )]),
     command("watch", run!(watch::run), "Watches keys")
-        .usage("[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]")
+        .operands("[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]")
         .heading(KEY_VALUE)
         .long_help("A command after -- runs for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,\nETCD_WATCH_KEY and ETCD_WATCH_VALUE set (the last three in quotes). The key and the end of the\nrange can also come from ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END.\n\nWith -i each line of standard input is a watch of its own, or \"progress\":\n  watch [options] <key or prefix> [range_end] [--] [exec-command arg1 arg2 ...]")
         .flags(&WATCH)
@@ -258,7 +262,7 @@ static COMMANDS: &[Command<Run>] = &[
         run!(mirror::run),
         "Copies keys to another cluster as they change",
     )
-    .usage("[options] <destination>")
+    .operands("[options] <destination>")
     .heading(UTILITY)
     .long_help("Every 30 seconds it prints how many keys have been written. A destination that is away is\nwaited for. Leases are not copied. If the destination has keys that the source lacks, --prune or\n--merge must say what happens to them.")
     .flags(&[
@@ -316,7 +320,7 @@ static COMMANDS: &[Command<Run>] = &[
         run!(lock::run),
         "Takes a lock, and holds it while a command runs or until Ctrl-C",
     )
-    .usage("<lockname> [exec-command arg1 arg2 ...]")
+    .operands("<lockname> [exec-command arg1 arg2 ...]")
     .heading(CONCURRENCY)
     .long_help("The command finds ETCD_LOCK_KEY and ETCD_LOCK_REV set; its exit code is etcdctl's.\nSIGINT and SIGTERM are passed on to it. If the lock is lost, the command is stopped, and\netcdctl fails.")
     .flags(&[flag(
@@ -337,7 +341,7 @@ static COMMANDS: &[Command<Run>] = &[
         run!(elect::run),
         "Stands in an election, or listens (-l) to who is elected",
     )
-    .usage("<election-name> [proposal]")
+    .operands("<election-name> [proposal]")
     .heading(CONCURRENCY)
     .flags(&[switch("listen", "do not stand, only print who is elected").short('l')])
     .examples(&[
@@ -356,7 +360,7 @@ static COMMANDS: &[Command<Run>] = &[
         run!(history::run),
         "Prints each change of a key since the last compaction",
     )
-    .usage("[options] <key>")
+    .operands("[options] <key>")
     .heading(KEY_VALUE)
     .extension()
     .flags(&[ferrite_cli::history::DIFF, ferrite_cli::history::PREFIX])
@@ -369,7 +373,7 @@ static COMMANDS: &[Command<Run>] = &[
         run!(export::export),
         "Prints keys and their values at one revision, as text for \"import\"",
     )
-    .usage("[options] <key>")
+    .operands("[options] <key>")
     .heading(KEY_VALUE)
     .extension()
     .flags(&[
@@ -387,13 +391,14 @@ static COMMANDS: &[Command<Run>] = &[
     .extension()
     .long_help("The whole input is checked before the first write. No key is deleted.")
     .flags(&[switch("dry-run", "print the keys that would differ, and change nothing")])
+    .refusal("import reads standard input: etcdctl import < FILE")
     .examples(&[("Load a file", "etcdctl import < app.txt")]),
     command(
         "du",
         run!(du::run),
         "Lists what fills the database, by prefix, the largest first",
     )
-    .usage("[options] [prefix]")
+    .operands("[options] [prefix]")
     .heading(MAINTENANCE)
     .extension()
     .long_help("LIVE is the size of the current values with their keys. HISTORY is that of older versions and deletions,\nwhich a compaction removes. With authentication the user must be allowed to read the prefix. A member of etcd does not\ntell its history, and has to send all values under the prefix.")
@@ -563,6 +568,7 @@ static COMMANDS: &[Command<Run>] = &[
         switch("keep", "leave those keys there"),
         switch("yes", "do not ask before anything is stopped"),
     ])
+    .refusal("drill command accepts no arguments: members are named by --local, --pids or --containers")
     .examples(&[
         (
             "Of members that run on this machine, found by their names",
@@ -589,7 +595,7 @@ static COMMANDS: &[Command<Run>] = &[
         "Prints a completion script for a shell",
         Action::Completion,
     )
-    .usage("[bash|zsh|fish|powershell]")
+    .operands("[bash|zsh|fish|powershell]")
     .heading(UTILITY)
     .examples(&[
         ("For this bash", "source <(etcdctl completion bash)"),
@@ -620,7 +626,7 @@ static COMMANDS: &[Command<Run>] = &[
     .heading(UTILITY)
     .examples(&[("Flags of every command", "etcdctl options")]),
     Command::with_action("help", "Prints help about a command", Action::Help)
-        .usage("[command]")
+        .operands("[command]")
         .heading(UTILITY)
         .examples(&[("About a command", "etcdctl help member add")]),
 ];
@@ -642,6 +648,7 @@ static ENDPOINT: &[Command<Run>] = &[
         run!(endpoint::health),
         "Checks that each endpoint serves",
     )
+    .refusal(NAMES_MEMBERS)
     .examples(&[
         ("Of every member", "etcdctl endpoint health --cluster"),
         (
@@ -654,6 +661,7 @@ static ENDPOINT: &[Command<Run>] = &[
         run!(endpoint::status),
         "Prints each endpoint's version, sizes and role in the cluster",
     )
+    .refusal(NAMES_MEMBERS)
     .examples(&[(
         "Who leads, sizes, versions, and what is wrong in words",
         "etcdctl endpoint status --cluster -w table",
@@ -670,6 +678,7 @@ static ENDPOINT: &[Command<Run>] = &[
         "0",
         "hash up to this revision (0 means the latest)",
     )])
+    .refusal(NAMES_MEMBERS)
     .examples(&[(
         "Whether all members hold the same",
         "etcdctl endpoint hashkv --cluster --rev=1000",
@@ -682,14 +691,14 @@ static LEASE: &[Command<Run>] = &[
         run!(lease::grant),
         "Makes a lease that lives for this many seconds",
     )
-    .usage("<ttl>")
+    .operands("<ttl>")
     .examples(&[("A lease of a minute", "etcdctl lease grant 60")]),
     command(
         "revoke",
         run!(lease::revoke),
         "Ends a lease and deletes its keys",
     )
-    .usage("<leaseID>")
+    .operands("<leaseID>")
     .examples(&[(
         "End a lease; its keys go with it",
         "etcdctl lease revoke 1234abcd",
@@ -699,7 +708,7 @@ static LEASE: &[Command<Run>] = &[
         run!(lease::time_to_live),
         "Prints how long a lease will live",
     )
-    .usage("<leaseID> [options]")
+    .operands("<leaseID> [options]")
     .flags(&[switch("keys", "print the keys attached to it too")])
     .examples(&[(
         "How long it still has, and which keys hang on it",
@@ -712,7 +721,7 @@ static LEASE: &[Command<Run>] = &[
         run!(lease::keep_alive),
         "Renews a lease until it is gone",
     )
-    .usage("[options] <leaseID>")
+    .operands("[options] <leaseID>")
     .flags(&[switch("once", "renew it once and end")])
     .examples(&[
         (
@@ -725,10 +734,12 @@ static LEASE: &[Command<Run>] = &[
 
 static MEMBER: &[Command<Run>] = &[
     command("add", run!(member::add), "Adds a member")
-        .usage("<memberName> [options]")
+        .operands("<memberName> [options]")
         .flags(&[
-            text(
+            flag(
                 "peer-urls",
+                List,
+                "",
                 "the new member's peer URLs, with commas between",
             ),
             switch("learner", "add it without a vote"),
@@ -744,7 +755,7 @@ static MEMBER: &[Command<Run>] = &[
             ),
         ]),
     command("remove", run!(member::remove), "Removes a member")
-        .usage("<memberID>")
+        .operands("<memberID>")
         .examples(&[(
             "By the ID that \"member list\" shows",
             "etcdctl member remove 8211f1d0f64f3269",
@@ -754,9 +765,11 @@ static MEMBER: &[Command<Run>] = &[
         run!(member::update),
         "Changes a member's peer URLs",
     )
-    .usage("<memberID> [options]")
-    .flags(&[text(
+    .operands("<memberID> [options]")
+    .flags(&[flag(
         "peer-urls",
+        List,
+        "",
         "the member's peer URLs, with commas between",
     )])
     .examples(&[(
@@ -766,6 +779,7 @@ static MEMBER: &[Command<Run>] = &[
     command("list", run!(member::list), "Lists the members")
         .usage("[options]")
         .flags(&[CONSISTENCY])
+        .refusal(NAMES_MEMBERS)
         .examples(&[
             ("Everybody, as a table", "etcdctl member list -w table"),
             (
@@ -774,7 +788,7 @@ static MEMBER: &[Command<Run>] = &[
             ),
         ]),
     command("promote", run!(member::promote), "Gives a learner a vote")
-        .usage("<memberID>")
+        .operands("<memberID>")
         .examples(&[(
             "A learner that has caught up",
             "etcdctl member promote 8211f1d0f64f3269",
@@ -784,7 +798,7 @@ static MEMBER: &[Command<Run>] = &[
         run!(orders::leave),
         "Takes a member out of a cluster with --join, if the others are a healthy quorum",
     )
-    .usage("<memberName or ID>")
+    .operands("<memberName or ID>")
     .extension()
     .long_help("A leader first hands over its leadership. The member keeps running, and stays outside until\n\"member admit\". The size stays, so a spare takes its seat. The default time limit is 20s.")
     .examples(&[(
@@ -796,7 +810,7 @@ static MEMBER: &[Command<Run>] = &[
         run!(orders::admit),
         "Lets a newcomer join, or a member that has left or was removed",
     )
-    .usage("<memberName, ID or peer URLs>")
+    .operands("<memberName, ID or peer URLs>")
     .extension()
     .long_help("The member needs --join. With authentication and without peer certificates, a newcomer waits\nuntil its peer URLs are admitted. If the cluster is full, it waits as a spare. The default\ntime limit is 20s.")
     .examples(&[
@@ -806,7 +820,7 @@ static MEMBER: &[Command<Run>] = &[
 ];
 
 static CERT: &[Command<Run>] = &[command("issue", run!(secret::issue), "Writes a certificate, its key and the CAs into a directory")
-.usage("<name>")
+.operands("<name>")
 .long_help("The command needs --cluster-secret-file, and calls no member. The certificate logs in as the user\n<name>, and is valid for ten years.")
 .flags(&[
     text("dir", "directory for the files; <name> if not set"),
@@ -822,6 +836,7 @@ static CERT: &[Command<Run>] = &[command("issue", run!(secret::issue), "Writes a
 static CLUSTER: &[Command<Run>] = &[
     command("secret", run!(secret::generate), "Prints a new cluster secret")
     .long_help("Members and tools read the secret with --cluster-secret-file. Anybody who has it can do everything.")
+    .refusal("cluster secret takes no argument; to save the secret, redirect the output to a file")
     .examples(&[("Into a file that only you can read", "umask 077; etcdctl cluster secret > secret")]),
     command(
         "init",
@@ -829,6 +844,7 @@ static CLUSTER: &[Command<Run>] = &[
         "Forms a cluster of empty members that wait for it",
     )
     .long_help("The command goes to the first endpoint that answers. It is refused if a member in reach has data, and\nharmless when repeated. With --listen-client-http-urls, the endpoint must be that URL. The default\ntime limit is 30s.")
+    .refusal("cluster init accepts no arguments: the size is the members' --cluster-size")
     .examples(&[(
         "Once, at any of the new members",
         "etcdctl cluster init --endpoints=http://etcd-00:2379",
@@ -838,7 +854,7 @@ static CLUSTER: &[Command<Run>] = &[
         run!(orders::resize),
         "Sets how many voters are admitted",
     )
-    .usage("<voters>")
+    .operands("<voters>")
     .long_help("The size is 1 to 9, and overrides --cluster-size. It removes no voter: \"member leave\" does. The\ndefault time limit is 20s.")
     .examples(&[("Admit members until five vote", "etcdctl cluster resize 5")]),
 ];
@@ -848,7 +864,7 @@ static SNAPSHOT: &[Command<Run>] = &[command(
     run!(snapshot::save),
     "Saves the database of the one endpoint given to a file",
 )
-.usage("<filename>")
+.operands("<filename>")
 .examples(&[
     (
         "A backup from one member",
@@ -882,7 +898,7 @@ static AUTH: &[Command<Run>] = &[
 
 static USER: &[Command<Run>] = &[
     command("add", run!(user::add), "Adds a user")
-        .usage("<user name or user:password> [options]")
+        .operands("<user name or user:password> [options]")
         .flags(&[
             ASKS_PASSWORD,
             text("new-user-password", "the password"),
@@ -899,16 +915,16 @@ static USER: &[Command<Run>] = &[
             ),
         ]),
     command("delete", run!(user::delete), "Deletes a user")
-        .usage("<user name>")
+        .operands("<user name>")
         .examples(&[("Delete a user", "etcdctl user delete alice")]),
     command("get", run!(user::get), "Prints a user's roles")
-        .usage("<user name> [options]")
+        .operands("<user name> [options]")
         .flags(&[switch("detail", "print what the user's roles permit")])
         .examples(&[("What a user may do", "etcdctl user get alice --detail")]),
     command("list", run!(user::list), "Lists the users")
         .examples(&[("All users", "etcdctl user list")]),
     command("passwd", run!(user::passwd), "Changes a user's password")
-        .usage("<user name> [options]")
+        .operands("<user name> [options]")
         .flags(&[ASKS_PASSWORD])
         .examples(&[
             (
@@ -925,7 +941,7 @@ static USER: &[Command<Run>] = &[
         run!(user::grant_role),
         "Gives a role to a user",
     )
-    .usage("<user name> <role name>")
+    .operands("<user name> <role name>")
     .examples(&[(
         "Give a role to a user",
         "etcdctl user grant-role alice reader",
@@ -935,19 +951,19 @@ static USER: &[Command<Run>] = &[
         run!(user::revoke_role),
         "Takes a role from a user",
     )
-    .usage("<user name> <role name>")
+    .operands("<user name> <role name>")
     .examples(&[("Take it back", "etcdctl user revoke-role alice reader")]),
 ];
 
 static ROLE: &[Command<Run>] = &[
     command("add", run!(role::add), "Adds a role")
-        .usage("<role name>")
+        .operands("<role name>")
         .examples(&[("A role that may do nothing yet", "etcdctl role add reader")]),
     command("delete", run!(role::delete), "Deletes a role")
-        .usage("<role name>")
+        .operands("<role name>")
         .examples(&[("Delete a role", "etcdctl role delete reader")]),
     command("get", run!(role::get), "Prints what a role permits")
-        .usage("<role name>")
+        .operands("<role name>")
         .examples(&[("What a role permits", "etcdctl role get reader")]),
     command("list", run!(role::list), "Lists the roles")
         .examples(&[("All roles", "etcdctl role list")]),
@@ -956,7 +972,7 @@ static ROLE: &[Command<Run>] = &[
         run!(role::grant),
         "Permits a role to use keys",
     )
-    .usage("[options] <role name> <permission type> <key> [endkey]")
+    .operands("[options] <role name> <permission type> <key> [endkey]")
     .long_help("The permission type is read, write or readwrite.")
     .flags(&PERMISSION)
     .examples(&[
@@ -974,7 +990,7 @@ static ROLE: &[Command<Run>] = &[
         run!(role::revoke),
         "Takes a permission back",
     )
-    .usage("<role name> <key> [endkey]")
+    .operands("<role name> <key> [endkey]")
     .flags(&PERMISSION)
     .examples(&[(
         "Take a permission back",
@@ -997,6 +1013,7 @@ static CHECK: &[Command<Run>] = &[
         "",
         "the name or ID of a member; tell only whether it may stop now",
     )])
+    .refusal("check cluster accepts no arguments; name members with --endpoints or --without")
     .examples(&[
         ("Check the state and the set-up", "etcdctl check cluster"),
         ("Ask before a restart", "etcdctl check cluster --without etcd-01"),
@@ -1031,7 +1048,7 @@ static CONTEXT: &[Command<Run>] = &[
         run!(context::add),
         "Stores the global options of this command line under a name",
     )
-    .usage("<name> [options]")
+    .operands("<name> [options]")
     .long_help("Only you can read the file with the contexts. A password in --user or --password is stored in clear\ntext; without one, etcdctl asks for it.")
     .examples(&[(
         "Store how to reach the production cluster",
@@ -1042,7 +1059,7 @@ static CONTEXT: &[Command<Run>] = &[
         run!(context::select),
         "Selects the context of all commands without --context; without a name, none",
     )
-    .usage("[name]")
+    .operands("[name]")
     .examples(&[
         ("Connect to it from now on", "etcdctl context use prod"),
         ("Connect to 127.0.0.1:2379 again", "etcdctl context use"),
@@ -1058,10 +1075,10 @@ static CONTEXT: &[Command<Run>] = &[
         run!(context::show),
         "Prints what a context stores, without secrets",
     )
-    .usage("<name>")
+    .operands("<name>")
     .examples(&[("What a context stores", "etcdctl context show prod")]),
     command("remove", run!(context::remove), "Removes a context")
-        .usage("<name>")
+        .operands("<name>")
         .examples(&[("Forget a context", "etcdctl context remove prod")]),
 ];
 
@@ -1071,13 +1088,13 @@ static DOWNGRADE: &[Command<Run>] = &[
         run!(downgrade::validate),
         "Checks that a downgrade is possible",
     )
-    .usage("<TARGET_VERSION>")
+    .operands("<TARGET_VERSION>")
     .examples(&[(
         "Whether the cluster may go back to 3.6",
         "etcdctl downgrade validate 3.6",
     )]),
     command("enable", run!(downgrade::enable), "Begins a downgrade")
-        .usage("<TARGET_VERSION>")
+        .operands("<TARGET_VERSION>")
         .examples(&[("Begin", "etcdctl downgrade enable 3.6")]),
     command("cancel", run!(downgrade::cancel), "Calls the downgrade off")
         .examples(&[("Stay where we are", "etcdctl downgrade cancel")]),

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use ferrite_cli::console::Timestamp;
-pub use ferrite_cli::console::{err, line, out, stdin};
+pub use ferrite_cli::console::{err, line, out, stdin, unbuffered_stdin};
 use ferrite_client::{ClientEvent, Observer};
 use parking_lot::Mutex;
 

@@ -74,11 +74,11 @@ impl Failure {
 }
 
 impl From<UsageError> for Failure {
-    fn from(UsageError { message, hint }: UsageError) -> Self {
+    fn from(error: UsageError) -> Self {
         Self {
-            message,
-            hint,
-            ..Self::silent(ERROR)
+            message: error.message,
+            hint: error.hint,
+            ..Self::silent(if error.is_surplus { BAD_ARGS } else { ERROR })
         }
     }
 }

@@ -18,6 +18,7 @@ mod console;
 use ferrite_client::contexts;
 mod help;
 mod key_input;
+mod line_input;
 mod output;
 mod process_tree;
 mod prompt;

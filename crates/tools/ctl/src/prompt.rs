@@ -9,6 +9,7 @@ use rustix::termios::{
 
 use crate::console;
 use crate::exit::{self, Failure};
+use crate::go_text::decode_text;
 
 /// Exit code that shells report for a program ended by Ctrl-C.
 const INTERRUPTED: u8 = 130;
@@ -52,7 +53,7 @@ impl Drop for NoEchoGuard {
 /// Standard input cannot be read.
 pub fn answer(question: &str) -> io::Result<String> {
     console::out(question.as_bytes());
-    line(&mut console::stdin(), false)
+    Ok(line(&mut console::unbuffered_stdin()?, false)?.unwrap_or_default())
 }
 
 /// Asks for a password.
@@ -62,10 +63,10 @@ pub fn answer(question: &str) -> io::Result<String> {
 pub fn password(question: &str) -> io::Result<String> {
     let hidden = NoEchoGuard::new();
     console::out(question.as_bytes());
-    let line = line(&mut console::stdin(), hidden.is_some());
+    let line = line(&mut console::unbuffered_stdin()?, hidden.is_some());
     drop(hidden);
     console::out(b"\n");
-    line
+    Ok(line?.unwrap_or_default())
 }
 
 /// Returns the failure for a prompt that was interrupted by Ctrl-C, or `None` for another error.
@@ -92,22 +93,26 @@ pub fn new_password(user: &str) -> Result<String, Failure> {
     Ok(first)
 }
 
-/// Reads a password from standard input without a prompt: the first word of the first line.
+/// Reads a password from standard input without a prompt: the whole first line, which may be empty.
 pub fn piped_password() -> Result<String, Failure> {
-    let line = line(&mut console::stdin(), false)
-        .map_err(|error| Failure::new(exit::ERROR, error.to_string()))?;
-    Ok(line
-        .split_whitespace()
-        .next()
-        .unwrap_or_default()
-        .to_owned())
+    let failed =
+        |why: String| Failure::new(exit::ERROR, format!("cannot read the password: {why}"));
+    let read = console::unbuffered_stdin().and_then(|mut input| line(&mut input, false));
+    let line = read.map_err(|error| failed(error.to_string()))?;
+    line.ok_or_else(|| failed("standard input is empty".into()))
 }
 
-/// Reads a line. With `keys`, the input consists of single key presses on a terminal.
-fn line(input: &mut dyn Read, keys: bool) -> io::Result<String> {
+/// Reads a line; `None` if the input has ended before it. With `keys`, the input consists of single key presses on a terminal.
+fn line(input: &mut dyn Read, keys: bool) -> io::Result<Option<String>> {
     let mut line = Vec::new();
     let mut one = [0];
-    while input.read(&mut one)? == 1 {
+    loop {
+        if input.read(&mut one)? == 0 {
+            if line.is_empty() {
+                return Ok(None);
+            }
+            break;
+        }
         match one[0] {
             b'\n' => break,
             CTRL_C if keys => return Err(io::ErrorKind::Interrupted.into()),
@@ -120,10 +125,8 @@ fn line(input: &mut dyn Read, keys: bool) -> io::Result<String> {
             byte => line.push(byte),
         }
     }
-    if line.last() == Some(&b'\r') {
-        line.pop();
-    }
-    Ok(String::from_utf8_lossy(&line).into_owned())
+    let text = decode_text(&line).map_err(io::Error::other)?;
+    Ok(Some(text.strip_suffix('\r').unwrap_or(&text).to_owned()))
 }
 
 #[cfg(test)]
@@ -132,12 +135,15 @@ mod tests {
 
     #[test]
     fn prompts_read_typed_and_piped_lines() {
-        let read = |text: &str, keys| line(&mut text.as_bytes(), keys).ok();
+        let read = |text: &str, keys| line(&mut text.as_bytes(), keys).ok().flatten();
         assert_eq!(
             read("pass word\r\nnext", false).as_deref(),
             Some("pass word")
         );
-        assert_eq!(read("", false).as_deref(), Some(""));
+        assert_eq!(read("\u{feff}a\n", false).as_deref(), Some("a"));
+        assert!(line(&mut &b"caf\xe9\n"[..], false).is_err());
+        assert_eq!(read("\n", false).as_deref(), Some(""));
+        assert_eq!(read("", false), None);
         assert_eq!(read("ab\u{7f}cé\u{8}d\n", true).as_deref(), Some("acd"));
         assert_eq!(read("ab\u{15}c\u{4}d", true).as_deref(), Some("c"));
         assert_eq!(read("ab\u{3}", true), None);

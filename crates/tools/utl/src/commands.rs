@@ -67,7 +67,7 @@ static COMMANDS: &[Command<Run>] = &[
         "Prints a completion script for a shell",
         Action::Completion,
     )
-    .usage("[bash|zsh|fish|powershell]")
+    .operands("[bash|zsh|fish|powershell]")
     .examples(&[
         ("For this bash", "source <(etcdutl completion bash)"),
         (
@@ -86,6 +86,7 @@ static COMMANDS: &[Command<Run>] = &[
         "required: the data directory; no server may be using it",
     )])
     .required(&["data-dir"])
+    .refusal("defrag accepts no arguments; name one directory with --data-dir")
     .examples(&[(
         "While its member does not run",
         "etcdutl defrag --data-dir /var/lib/etcd",
@@ -95,7 +96,7 @@ static COMMANDS: &[Command<Run>] = &[
         offline::du,
         "Lists what fills a snapshot or a stopped member, by prefix",
     )
-    .usage("<file or data directory> [prefix]")
+    .operands("<file or data directory> [prefix]")
     .extension()
     .flags(&ferrite_cli::usage::FLAGS)
     .examples(&[
@@ -110,7 +111,7 @@ static COMMANDS: &[Command<Run>] = &[
         offline::hash_kv,
         "Prints the hash of the key space in a database file",
     )
-    .usage("<filename>")
+    .operands("<filename>")
     .flags(&[flag(
         "rev",
         Kind::Int,
@@ -122,7 +123,7 @@ static COMMANDS: &[Command<Run>] = &[
         "etcdutl hashkv backup.db --rev 1000",
     )]),
     Command::with_action("help", "Prints help about a command", Action::Help)
-        .usage("[command]")
+        .operands("[command]")
         .examples(&[("About a command", "etcdutl help snapshot restore")]),
     Command::group(
         "kubernetes",
@@ -211,7 +212,7 @@ static COMMANDS: &[Command<Run>] = &[
         offline::trust,
         "Tells a waiting member to go on with its data, or to give that up for the cluster at a URL (only in Ferrite)",
     )
-    .usage("--data-dir {dir} [peer URL]")
+    .operands("--data-dir {dir} [peer URL]")
     .flags(&[text("data-dir", "required: the data directory of the running member")])
     .examples(&[("A founder that has never run before", "etcdutl trust --data-dir /var/lib/etcd"), ("A member from before its cluster grew", "etcdutl trust --data-dir /var/lib/etcd https://10.0.0.7:2380")]),
     command(
@@ -219,7 +220,7 @@ static COMMANDS: &[Command<Run>] = &[
         offline::verify,
         "Looks for damage in a stopped member's database and log, or in a snapshot",
     )
-    .usage("<data directory or file>")
+    .operands("<data directory or file>")
     .flags(&[
         switch(
             "accept-damage",
@@ -241,7 +242,7 @@ static BACKUP: &[Command<Run>] = &[
         |call| backup::run(BackupCommand::Accept, call),
         "Accepts a series that does not descend from the one before it",
     )
-    .usage("<location> --series {number}")
+    .operands("<location> --series {number}")
     .flags(&backup::flags::ACCEPT)
     .required(&["series"])
     .examples(&[(
@@ -253,7 +254,7 @@ static BACKUP: &[Command<Run>] = &[
         |call| backup::run(BackupCommand::Diff, call),
         "Prints what changed between two moments",
     )
-    .usage("<location> --prefix {prefix} --from {time} [--to {time}] [options]")
+    .operands("<location> --prefix {prefix} --from {time} [--to {time}] [options]")
     .flags(&backup::flags::DIFF)
     .required(&["prefix", "from"])
     .examples(&[(
@@ -265,7 +266,7 @@ static BACKUP: &[Command<Run>] = &[
         |call| backup::run(BackupCommand::History, call),
         "Prints each saved change of a key, with its time",
     )
-    .usage("<location> <key> [options]")
+    .operands("<location> <key> [options]")
     .flags(&backup::flags::HISTORY)
     .examples(&[(
         "When and how a key changed",
@@ -276,7 +277,7 @@ static BACKUP: &[Command<Run>] = &[
         |call| backup::run(BackupCommand::Get, call),
         "Prints keys as they were, without restoring anything",
     )
-    .usage("<location> <key> [--at {time}] [options]")
+    .operands("<location> <key> [--at {time}] [options]")
     .flags(&backup::flags::GET)
     .examples(&[(
         "A key as it was ten minutes ago",
@@ -287,7 +288,7 @@ static BACKUP: &[Command<Run>] = &[
         |call| backup::run(BackupCommand::List, call),
         "Lists from when to when one can go back, and each gap",
     )
-    .usage("<location>")
+    .operands("<location>")
     .examples(&[(
         "What is in a bucket",
         "etcdutl backup list s3://bucket/etcd",
@@ -297,7 +298,7 @@ static BACKUP: &[Command<Run>] = &[
         |call| backup::run(BackupCommand::Restore, call),
         "Creates a member's data directory as of any moment",
     )
-    .usage("<location> [--at {time}] --data-dir {output dir} [options]")
+    .operands("<location> [--at {time}] --data-dir {output dir} [options]")
     .flags(&backup::flags::RESTORE)
     .examples(&[(
         "A cluster of one member, as of a time in UTC",
@@ -308,7 +309,7 @@ static BACKUP: &[Command<Run>] = &[
         backup::rotate::run,
         "Adds a file of `snapshot save` to a directory of snapshots, and deletes those older than two weeks",
     )
-    .usage("<time.part>")
+    .operands("<time.part>")
     .examples(&[(
         "The file becomes 20261221T093700Z.db if it descends from the snapshot before it",
         "etcdutl backup rotate /var/lib/etcd-backup/20261221T093700Z.part",
@@ -318,7 +319,7 @@ static BACKUP: &[Command<Run>] = &[
         |call| backup::run(BackupCommand::Run, call),
         "Follows a cluster and saves every change until it is stopped",
     )
-    .usage("<location> [options]")
+    .operands("<location> [options]")
     .flags(&backup::flags::RUN)
     .examples(&[
         (
@@ -335,7 +336,7 @@ static BACKUP: &[Command<Run>] = &[
         |call| backup::run(BackupCommand::Undo, call),
         "Puts keys of the running cluster back to a moment, undoing every write up to the preview",
     )
-    .usage("<location> {--prefix|--pattern|--namespace} {keys} --at {time} [options]")
+    .operands("<location> {--prefix|--pattern|--namespace} {keys} --at {time} [options]")
     .flags(&backup::flags::UNDO)
     .examples(&[
         (
@@ -352,7 +353,7 @@ static BACKUP: &[Command<Run>] = &[
         |call| backup::run(BackupCommand::Verify, call),
         "Restores the latest state into a temporary file and compares it with the cluster",
     )
-    .usage("<location> [options]")
+    .operands("<location> [options]")
     .flags(&backup::flags::VERIFY)
     .examples(&[(
         "Against the running cluster",
@@ -366,7 +367,7 @@ static BBOLT: &[Command<Run>] = &[
         offline::bbolt_buckets,
         "Lists the buckets of a database file",
     )
-    .usage("<bbolt-file>")
+    .operands("<bbolt-file>")
     .examples(&[(
         "What an etcd database is made of",
         "etcdutl bbolt buckets default.etcd/member/snap/db",
@@ -376,14 +377,14 @@ static BBOLT: &[Command<Run>] = &[
         offline::bbolt_check,
         "Verifies every page of a database file and the free list",
     )
-    .usage("<bbolt-file>")
+    .operands("<bbolt-file>")
     .examples(&[("Whether a file is whole", "etcdutl bbolt check backup.db")]),
     command(
         "get",
         offline::bbolt_get,
         "Prints the value of a key in a bucket",
     )
-    .usage("<bbolt-file> [bucket...] <key>")
+    .operands("<bbolt-file> [bucket...] <key>")
     .flags(&[
         flag("format", Kind::Text, "auto", FORMAT_HELP),
         flag(
@@ -404,14 +405,14 @@ static BBOLT: &[Command<Run>] = &[
         ),
     ]),
     command("keys", offline::bbolt_keys, "Lists the keys of a bucket")
-        .usage("<bbolt-file> <buckets>")
+        .operands("<bbolt-file> <buckets>")
         .flags(&[flag("format", Kind::Text, "auto", FORMAT_HELP).short('f')])
         .examples(&[(
             "The members as the file has them",
             "etcdutl bbolt keys db members",
         )]),
     command("page", offline::bbolt_page, "Prints pages in readable form")
-        .usage("<bbolt-file> [pageid...]")
+        .operands("<bbolt-file> [pageid...]")
         .flags(&[
             switch("all", "print every page"),
             flag("format-value", Kind::Text, "auto", FORMAT_HELP),
@@ -428,7 +429,7 @@ static BBOLT: &[Command<Run>] = &[
         offline::bbolt_stats,
         "Counts pages, keys and bytes in use",
     )
-    .usage("<bbolt-file> [prefix of buckets]")
+    .operands("<bbolt-file> [prefix of buckets]")
     .examples(&[(
         "How full the pages of keys are",
         "etcdutl bbolt stats db key",
@@ -476,7 +477,7 @@ static KUBERNETES: &[Command<Run>] = &[
         |call| kubernetes::run(KubernetesCommand::Restore, call),
         "Reads a backup or a snapshot, and sends it to the first pod",
     )
-    .usage("[options] -- [arguments of the restore]")
+    .operands("[options] -- [arguments of the restore]")
     .flags(&kubernetes::flags::RESTORE),
 ];
 
@@ -486,7 +487,7 @@ static SNAPSHOT: &[Command<Run>] = &[
         offline::snapshot_restore,
         "Creates a member's data directory from a snapshot",
     )
-    .usage("<filename> --data-dir {output dir} [options]")
+    .operands("<filename> --data-dir {output dir} [options]")
     .flags(&[
         flag(
             "bump-revision",
@@ -534,7 +535,7 @@ static SNAPSHOT: &[Command<Run>] = &[
         offline::snapshot_status,
         "Describes a snapshot: hash, revision, total keys, total size, version",
     )
-    .usage("<filename>")
+    .operands("<filename>")
     .examples(&[("As a table", "etcdutl snapshot status backup.db -w table")]),
 ];
 

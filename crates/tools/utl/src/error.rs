@@ -16,7 +16,7 @@ pub const BAD_ARGS: u8 = 128;
 pub struct Failure {
     /// The exit code.
     pub code: u8,
-    /// The text to print after `Error: `.
+    /// The text to print after `Error: `; empty if everything has been printed already.
     pub message: String,
     /// Additional lines to print below the message.
     pub hint: Option<String>,
@@ -34,10 +34,11 @@ impl Failure {
 }
 
 impl From<UsageError> for Failure {
-    fn from(UsageError { message, hint }: UsageError) -> Self {
+    fn from(error: UsageError) -> Self {
+        let code = if error.is_surplus { BAD_ARGS } else { ERROR };
         Self {
-            hint,
-            ..Self::new(ERROR, message.unwrap_or_default())
+            hint: error.hint,
+            ..Self::new(code, error.message.unwrap_or_default())
         }
     }
 }

@@ -44,7 +44,9 @@ pub fn main() -> ExitCode {
     match run(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            console::err(&format!("Error: {}", failure.message));
+            if !failure.message.is_empty() {
+                console::err(&format!("Error: {}", failure.message));
+            }
             if let Some(hint) = &failure.hint {
                 console::err(hint);
             }

@@ -5,7 +5,6 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ferrite_cli::go_text;
 use ferrite_cli::program::Invocation;
 use ferrite_salvage::{file, restore};
 
@@ -65,7 +64,6 @@ pub fn migrate(call: &Invocation) -> Result<(), Failure> {
 
 /// `recover`.
 pub fn recover(call: &Invocation) -> Result<(), Failure> {
-    no_words(call)?;
     recover::run(&call.values, form(call)?)
 }
 
@@ -189,12 +187,4 @@ fn counted(call: &Invocation, least: usize, most: usize) -> Result<PathBuf, Fail
         _ => format!("accepts between {least} and {most} arg(s), received {given}"),
     };
     Err(call.usage_error(message).into())
-}
-
-/// Fails if a command that takes no arguments got some.
-pub fn no_words(call: &Invocation) -> Result<(), Failure> {
-    call.words.first().map_or(Ok(()), |word| {
-        let message = format!("unexpected argument {}", go_text::quote(word));
-        Err(call.usage_error(message).into())
-    })
 }

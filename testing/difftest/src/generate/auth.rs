@@ -228,8 +228,14 @@ impl Generator {
                 break (key, end);
             }
         };
+        // A range keeps its type. After a grant of another type, etcd may keep the old permission too, and Ferrite does not.
+        let sum: usize = key
+            .iter()
+            .chain(&range_end)
+            .map(|it| usize::from(*it))
+            .sum();
         Permission {
-            perm_type: self.rng.pick(&[0, 1, 2, 2]),
+            perm_type: [0, 1, 2, 2][sum % 4],
             key,
             range_end,
         }

@@ -140,6 +140,21 @@ fn bad_request(words: &'static str) -> Response<Bytes> {
     response
 }
 
+/// Rejects an HTTP request at a port for gRPC. The body has the form of the gateway's errors, which its clients show.
+pub fn wrong_port(http_urls: &str, remote: &str) -> Response<Bytes> {
+    let message = format!(
+        "this port serves only gRPC; send HTTP requests to {http_urls} (--listen-client-http-urls)"
+    );
+    tracing::warn!(
+        "remote-addr" = remote,
+        error = message,
+        "rejected request on client endpoint"
+    );
+    let code = tonic::Code::Unimplemented as i32;
+    let body = serde_json::json!({"error": message, "code": code, "message": message});
+    answer(StatusCode::MISDIRECTED_REQUEST, JSON, format!("{body}\n"))
+}
+
 /// Rejects a request whose Host header is not allowed. The text is etcd's, so that users can search for it.
 pub fn misdirected(host: &str) -> Response<Bytes> {
     text(

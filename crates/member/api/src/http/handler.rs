@@ -25,6 +25,15 @@ impl RequestHandler for Handler {
         traffic: Traffic,
         remote: &RemoteAddr,
     ) -> Response<CountedResponseBody> {
+        if traffic == Traffic::Http
+            && names_grpc(content_type(&request))
+            && !router::is_gateway_path(request.uri().path())
+        {
+            let why =
+                "this port serves only HTTP; gRPC clients need a port of --listen-client-urls";
+            let refused = tonic::Status::unimplemented(why).into_http();
+            return refused.map(CountedResponseBody::uncounted);
+        }
         if is_plain_http(&request, traffic, self.http.gateway.is_some()) {
             let response = handle_http(self, request, traffic, remote).await;
             return response.map(CountedResponseBody::uncounted);
@@ -70,7 +79,7 @@ fn handle_http<'a>(
 fn is_plain_http(request: &Request<Incoming>, traffic: Traffic, gateway: bool) -> bool {
     match traffic {
         Traffic::Http | Traffic::Metrics => true,
-        Traffic::Grpc => false,
+        Traffic::Grpc => request.version() != Version::HTTP_2 || !names_grpc(content_type(request)),
         Traffic::GrpcAndHttp => {
             let encrypted = request.extensions().get::<TlsConnectInfo>().is_some();
             request.version() != Version::HTTP_2

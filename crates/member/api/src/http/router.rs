@@ -13,6 +13,7 @@ use crate::net::connection::{CertificateName, TlsConnectInfo};
 use crate::net::listeners::Traffic;
 use ferrite_settings::http::HttpSettings;
 use ferrite_telemetry::metrics;
+use ferrite_telemetry::slow_requests::RemoteAddr;
 
 /// The result of routing a request.
 pub enum Routed {
@@ -81,6 +82,14 @@ pub async fn route<B>(context: &HttpContext, request: &Request<B>, traffic: Traf
     };
     if let Some(refused) = refused_page(&context.settings.web_pages, request) {
         return Routed::Answered(refused);
+    }
+    if traffic == Traffic::Grpc {
+        let remote = request.extensions().get::<RemoteAddr>();
+        let (urls, remote) = (
+            &context.settings.http_only_urls,
+            remote.map_or("", |it| &it.0),
+        );
+        return Routed::Answered(endpoints::wrong_port(urls, remote));
     }
     if traffic == Traffic::Metrics {
         let response = if method == Method::OPTIONS && asked == "*" {

@@ -170,9 +170,6 @@ pub async fn establish(
                 // After a TLS handshake, treat unknown input as HTTP/1, so that the client gets an error response.
                 known.await.ok()?.ok()?.unwrap_or(Protocol::Http1)
             };
-            if traffic == Traffic::Grpc && protocol != Protocol::Http2 {
-                return None;
-            }
             return Some(Established {
                 stream: MaybeTlsStream::Tls(Box::new(stream)),
                 protocol,
@@ -183,13 +180,13 @@ pub async fn establish(
     }
     let known = tokio::time::timeout(limit, socket.protocol());
     let protocol = known.await.ok()?.ok()??;
-    let served = match traffic {
-        Traffic::GrpcAndHttp => true,
-        Traffic::Grpc => protocol == Protocol::Http2,
-        // Without TLS, only gRPC uses HTTP/2.
-        Traffic::Http | Traffic::Metrics => protocol == Protocol::Http1,
-    };
-    served.then_some(Established {
+    // Without TLS, only gRPC uses HTTP/2. Its client tries another endpoint only if the connection fails.
+    if protocol == Protocol::Http2 && matches!(traffic, Traffic::Http | Traffic::Metrics) {
+        let why = "this port serves only HTTP/1; gRPC clients need a port of --listen-client-urls";
+        log_rejected(remote, &rejection(why));
+        return None;
+    }
+    Some(Established {
         stream: MaybeTlsStream::Plain(socket),
         protocol,
         tls_info: None,

@@ -218,11 +218,7 @@ fn bind_all(
     info: &TlsInfo,
 ) -> Result<Vec<BoundListener>, String> {
     let tls = if urls.iter().any(Url::is_encrypted) {
-        let protocols: &[&str] = match traffic {
-            Traffic::Grpc => &["h2"],
-            Traffic::GrpcAndHttp | Traffic::Http | Traffic::Metrics => &["h2", "http/1.1"],
-        };
-        let tls = ServerTls::new(info, protocols).map_err(|error| error.to_string())?;
+        let tls = ServerTls::new(info, &["h2", "http/1.1"]).map_err(|error| error.to_string())?;
         let tls = tls.with_reverse_lookup(ferrite_net::reverse::names_of);
         Some(Arc::new(tls))
     } else {

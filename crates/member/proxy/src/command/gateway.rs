@@ -17,7 +17,10 @@ use ferrite_settings::log::Severity;
 
 /// Runs until a signal arrives.
 pub(super) fn start(values: &ParsedFlags) -> Result<i32, StartError> {
-    start_log(Severity::Info);
+    start_log(
+        Severity::Info,
+        &ferrite_settings::ineffective::of_gateway(values),
+    );
     tracing::info!(args = ?ferrite_cli::environment::command_line(), "Running: ");
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()

@@ -46,10 +46,11 @@ const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs until a signal arrives.
 pub(super) fn start(values: &ParsedFlags) -> Result<i32, StartError> {
     check(values)?;
-    start_log(match values.bool("debug") {
+    let least = match values.bool("debug") {
         true => Severity::Debug,
         false => Severity::Info,
-    });
+    };
+    start_log(least, &ferrite_settings::ineffective::of_grpc_proxy(values));
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()

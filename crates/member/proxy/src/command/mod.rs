@@ -90,6 +90,9 @@ impl Program {
         let named = command.and_then(|at| arguments.get(at));
         if named.map(Vec::as_slice) != Some(b"start") {
             return match ParsedFlags::default().parse(arguments) {
+                Ok(words) if !words.is_empty() => {
+                    usage_error("unknown command; the only one is start", &self.usage())
+                }
                 Ok(_) | Err(ParseError::Help) => {
                     out(format!("{}\n\n{}", self.help, self.usage()).as_bytes());
                     Exit::Code(ExitCode::SUCCESS)
@@ -102,7 +105,11 @@ impl Program {
             arguments.remove(at);
         }
         match values.parse(&arguments) {
-            Ok(_) => {}
+            Ok(words) if words.is_empty() => {}
+            Ok(_) => {
+                let message = "start accepts no arguments; separate the members in --endpoints by commas, without spaces";
+                return usage_error(message, &self.start_usage());
+            }
             Err(ParseError::Help) => {
                 out(format!("{}\n\n{}", self.start_help, self.start_usage()).as_bytes());
                 return Exit::Code(ExitCode::SUCCESS);
@@ -153,9 +160,12 @@ fn usage_error(message: &str, usage: &str) -> Exit {
     Exit::Code(ExitCode::FAILURE)
 }
 
-/// Starts logging to standard error.
-fn start_log(least: Severity) {
+/// Starts logging to standard error, and names the flags that have no effect.
+fn start_log(least: Severity, ineffective: &[String]) {
     log::start(vec![log::output::Output::Stderr], least, Format::Json);
+    for warning in ineffective {
+        tracing::warn!("{warning}");
+    }
 }
 
 /// Binds an address. Without a host, it binds all addresses of the machine.

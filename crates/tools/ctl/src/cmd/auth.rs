@@ -3,7 +3,6 @@
 use ferrite_cli::program::Invocation;
 use ferrite_client::{ServerError, pb};
 
-use super::no_words;
 use crate::console;
 use crate::exit::Failure;
 use crate::session::Session;
@@ -12,10 +11,6 @@ const ROOT: &str = "root";
 
 /// `auth enable`. Grants the root role to the root user first if it is missing.
 pub async fn enable(call: &Invocation) -> Result<(), Failure> {
-    no_words(
-        &call.words,
-        "auth enable command does not accept any arguments",
-    )?;
     let session = &Session::open(call)?;
     let client = session.client().await?;
     let enable = async || client.auth().auth_enable(pb::AuthEnableRequest {}).await;
@@ -40,10 +35,6 @@ pub async fn enable(call: &Invocation) -> Result<(), Failure> {
 
 /// `auth disable`.
 pub async fn disable(call: &Invocation) -> Result<(), Failure> {
-    no_words(
-        &call.words,
-        "auth disable command does not accept any arguments",
-    )?;
     let session = &Session::open(call)?;
     let client = session.client().await?;
     client
@@ -56,10 +47,6 @@ pub async fn disable(call: &Invocation) -> Result<(), Failure> {
 
 /// `auth status`.
 pub async fn status(call: &Invocation) -> Result<(), Failure> {
-    no_words(
-        &call.words,
-        "auth status command does not accept any arguments",
-    )?;
     let session = &Session::open(call)?;
     let client = session.client().await?;
     let response = client.auth().auth_status(pb::AuthStatusRequest {}).await?;

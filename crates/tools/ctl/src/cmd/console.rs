@@ -22,8 +22,7 @@ pub struct Plan {
 }
 
 /// Parses the flags.
-fn plan(values: &ParsedFlags, words: &super::Words) -> Result<Plan, Failure> {
-    super::no_words(words, "console command accepts no arguments")?;
+fn plan(values: &ParsedFlags) -> Result<Plan, Failure> {
     let listen = values.text("listen");
     let listen = listen.parse().map_err(|_| {
         Failure::args(format!(
@@ -39,7 +38,7 @@ fn plan(values: &ParsedFlags, words: &super::Words) -> Result<Plan, Failure> {
 
 /// `console`.
 pub async fn run(call: &Invocation) -> Result<(), Failure> {
-    let plan = plan(&call.values, &call.words)?;
+    let plan = plan(&call.values)?;
     let session = &Session::open(call)?;
     let options = Options {
         listen: plan.listen,

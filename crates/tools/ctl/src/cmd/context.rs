@@ -91,8 +91,7 @@ pub async fn remove(call: &Invocation) -> Result<(), Failure> {
 }
 
 /// `context list`: prints the names, with a star before the selected one.
-pub async fn list(call: &Invocation) -> Result<(), Failure> {
-    super::no_words(&call.words, "context list accepts no arguments")?;
+pub async fn list(_: &Invocation) -> Result<(), Failure> {
     let all = Contexts::load()?;
     for name in all.contexts.keys() {
         let mark = if all.current.as_ref() == Some(name) {

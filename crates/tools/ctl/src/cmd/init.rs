@@ -10,7 +10,7 @@ use ferrite_cli::program::Invocation;
 use ferrite_client::http1::Http1;
 use serde::{Deserialize, Serialize};
 
-use super::{no_words, printable, text};
+use super::{printable, text};
 use crate::connect_advice::explain;
 use crate::console;
 use crate::exit::{self, Failure};
@@ -37,10 +37,6 @@ struct Cluster {
 
 /// `cluster init`.
 pub async fn run(call: &Invocation) -> Result<(), Failure> {
-    no_words(
-        &call.words,
-        "cluster init accepts no arguments: the size is the members' --cluster-size",
-    )?;
     let session = &Session::open(call)?;
     let is_json = session.printer.wants_json()?;
     let (tls, endpoints) = (session.http_tls()?, session.members().await?);

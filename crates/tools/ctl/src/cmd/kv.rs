@@ -70,6 +70,12 @@ pub fn put_request(
             "put command needs only 1 argument when 'ignore-value' is set",
         ));
     }
+    if words.len() > 2 {
+        return Err(Failure::args(format!(
+            "put command takes a key and one value, but got {} arguments; put a value with spaces in quotes",
+            words.len()
+        )));
+    }
     let value = match words.get(1) {
         _ if ignore_value => Vec::new(),
         Some(value) => value.clone(),
@@ -104,7 +110,7 @@ pub async fn put(call: &Invocation) -> Result<(), Failure> {
 
 /// Builds the request of a `get`.
 pub fn get_request(values: &ParsedFlags, words: &Words) -> Result<pb::RangeRequest, Failure> {
-    let Some(key) = words.first() else {
+    let ([key] | [key, _]) = words else {
         return Err(Failure::args(GET_NEEDS));
     };
     if values.bool("prefix") && values.bool("from-key") {

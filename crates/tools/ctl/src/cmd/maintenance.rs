@@ -8,7 +8,7 @@ use ferrite_client::pb::alarm_request::AlarmAction;
 use ferrite_client::status::member_id;
 use ferrite_client::{describe, pb};
 
-use super::{endpoint, no_words, one_word};
+use super::{endpoint, one_word};
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::go_text::{duration, parse_uint};
@@ -43,7 +43,6 @@ pub async fn move_leader(call: &Invocation) -> Result<(), Failure> {
 
 /// `alarm list`.
 pub async fn alarm_list(call: &Invocation) -> Result<(), Failure> {
-    no_words(&call.words, "alarm list command accepts no arguments")?;
     let session = &Session::open(call)?;
     let client = session.client().await?;
     session.printer.alarms(&client.alarms().await?)
@@ -51,7 +50,6 @@ pub async fn alarm_list(call: &Invocation) -> Result<(), Failure> {
 
 /// `alarm disarm`: disarms every active alarm.
 pub async fn alarm_disarm(call: &Invocation) -> Result<(), Failure> {
-    no_words(&call.words, "alarm disarm command accepts no arguments")?;
     let session = &Session::open(call)?;
     let client = session.client().await?;
     let mut all = pb::AlarmResponse::default();

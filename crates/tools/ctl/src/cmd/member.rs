@@ -19,11 +19,11 @@ fn id(words: &Words) -> Result<u64, Failure> {
 }
 
 fn peer_urls(values: &ParsedFlags) -> Result<Vec<String>, Failure> {
-    let urls = values.text("peer-urls");
+    let urls = values.list("peer-urls");
     if urls.is_empty() {
         return Err(Failure::args("member peer urls not provided"));
     }
-    Ok(urls.split(',').map(str::to_owned).collect())
+    Ok(urls)
 }
 
 /// Rejects URLs that a member could not parse, before any request is sent.
@@ -88,7 +88,7 @@ pub async fn add(call: &Invocation) -> Result<(), Failure> {
             "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
             quoted(&name),
             quoted(&cluster.join(",")),
-            quoted(&session.values.text("peer-urls")),
+            quoted(&session.values.list("peer-urls").join(",")),
         )
         .as_bytes(),
     );

@@ -45,14 +45,6 @@ pub fn text(word: &[u8]) -> String {
     String::from_utf8_lossy(word).into_owned()
 }
 
-/// Fails with `refusal` if a command that takes no arguments got some.
-fn no_words(words: &Words, refusal: &str) -> Result<(), Failure> {
-    match words {
-        [] => Ok(()),
-        _ => Err(Failure::args(refusal)),
-    }
-}
-
 /// Returns the only argument as text, or fails with `refusal`.
 fn one_word(words: &Words, refusal: &str) -> Result<String, Failure> {
     match words {

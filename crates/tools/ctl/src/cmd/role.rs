@@ -5,7 +5,7 @@ use ferrite_cli::program::Invocation;
 use ferrite_client::{pb, prefix_end};
 use ferrite_proto::authpb::{Permission, permission};
 
-use super::{Words, no_words, one_word, text};
+use super::{Words, one_word, text};
 use crate::exit::Failure;
 use crate::session::Session;
 use ferrite_cli::flags::ParsedFlags;
@@ -24,30 +24,20 @@ fn name(words: &Words, command: &str) -> Result<String, Failure> {
 fn range(values: &ParsedFlags, key: &[u8], more: &Words) -> Result<(Bytes, Bytes), Failure> {
     let (prefix, from_key) = (values.bool("prefix"), values.bool("from-key"));
     let wrong = |text: &str| Err(Failure::args(text));
-    let end = if key.is_empty() {
-        if prefix && from_key {
-            return wrong(BOTH);
+    let end = match more {
+        [_, _, ..] => {
+            return wrong("too many arguments: a permission has a key and at most one endkey");
         }
-        let end = if prefix || from_key { ZERO } else { b"" };
-        return Ok((Bytes::from_static(ZERO), Bytes::from_static(end)));
-    } else if let Some(end) = more.first() {
-        if prefix {
-            return wrong("unexpected endkey argument with --prefix flag");
-        }
-        if from_key {
-            return wrong("unexpected endkey argument with --from-key flag");
-        }
-        Bytes::copy_from_slice(end)
-    } else if prefix && from_key {
-        return wrong(BOTH);
-    } else if prefix {
-        prefix_end(key)
-    } else if from_key {
-        Bytes::from_static(ZERO)
-    } else {
-        Bytes::new()
+        [_] if prefix => return wrong("unexpected endkey argument with --prefix flag"),
+        [_] if from_key => return wrong("unexpected endkey argument with --from-key flag"),
+        [end] => Bytes::copy_from_slice(end),
+        [] if prefix && from_key => return wrong(BOTH),
+        [] if prefix => prefix_end(key),
+        [] if from_key => Bytes::from_static(ZERO),
+        [] => Bytes::new(),
     };
-    Ok((Bytes::copy_from_slice(key), end))
+    // An empty key stands for the first one.
+    Ok((Bytes::copy_from_slice(key.max(ZERO)), end))
 }
 
 /// `role add`.
@@ -84,7 +74,6 @@ pub async fn get(call: &Invocation) -> Result<(), Failure> {
 
 /// `role list`.
 pub async fn list(call: &Invocation) -> Result<(), Failure> {
-    no_words(&call.words, "role list command requires no arguments")?;
     let session = &Session::open(call)?;
     let client = session.patient_client().await?;
     let response = client.auth().role_list(pb::AuthRoleListRequest {}).await?;
@@ -102,6 +91,11 @@ pub async fn grant(call: &Invocation) -> Result<(), Failure> {
     let perm_type = permission::Type::from_str_name(&kind.to_uppercase())
         .ok_or_else(|| Failure::args(format!("invalid permission type: {kind}")))?;
     let (key, range_end) = range(&call.values, key, more)?;
+    if key == ZERO && range_end.is_empty() {
+        return Err(Failure::args(
+            "an empty key needs an endkey, or --prefix for all keys",
+        ));
+    }
     let request = pb::AuthRoleGrantPermissionRequest {
         name: text(role),
         perm: Some(Permission {

@@ -15,12 +15,7 @@ use crate::exit::{self, Failure};
 use crate::{console, contexts, env};
 
 /// `cluster secret`.
-pub async fn generate(call: &Invocation) -> Result<(), Failure> {
-    if !call.words.is_empty() {
-        return Err(Failure::args(
-            "cluster secret takes no argument; to save the secret, redirect the output to a file",
-        ));
-    }
+pub async fn generate(_: &Invocation) -> Result<(), Failure> {
     console::line(&secret::generate().map_err(failed)?);
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! `txn`: a transaction read from standard input, line by line.
 
-use std::io::{BufRead, IsTerminal, Read};
+use std::io::{self, BufRead, IsTerminal, Read};
 
 use ferrite_cli::program::Invocation;
 use ferrite_client::pb::{
@@ -9,103 +9,155 @@ use ferrite_client::pb::{
     request_op::Request,
 };
 
-use super::{kv, no_words};
+use super::kv;
 use crate::console;
-use crate::exit::{self, Failure};
+use crate::exit::Failure;
 use crate::flags::{DEL, GET, PUT};
 use crate::go_text::{parse_int, quote, unquote};
+use crate::line_input::{self, Input, escaped_text, invalid, quoted_length, split};
 use crate::session::Session;
 use ferrite_cli::flags::ParsedFlags;
 
-fn invalid(message: impl Into<String>) -> Failure {
-    Failure::new(exit::INVALID_INPUT, message)
-}
+const SURPLUS: &str =
+    "input follows the third part of the transaction; each empty line ends a part";
+/// Flags of `get` that have no effect on a request within a transaction.
+const OUTPUT_FLAGS: [&str; 4] = ["print-value-only", "kubernetes", "show-secrets", "stream"];
 
 /// `txn`.
 pub async fn run(call: &Invocation) -> Result<(), Failure> {
-    no_words(&call.words, "txn command does not accept argument")?;
     let session = &Session::open(call)?;
     let client = session.patient_client().await?;
-    let mode = match session.values.bool("interactive") {
-        true if std::io::stdin().is_terminal() => Mode::Dialogue,
-        true => Mode::Prompts,
-        false => Mode::Silent,
+    let file = console::unbuffered_stdin().and_then(|it| it.0.metadata());
+    let source = match file.is_ok_and(|it| it.is_file()) {
+        true => Source::File,
+        false if io::stdin().is_terminal() => Source::Terminal,
+        false => Source::Pipe,
     };
-    let request = read(&mut console::stdin(), mode)?;
+    let prompts = session.values.bool("interactive");
+    let request = read(line_input::open, source, prompts)?;
     let response = client.kv().txn(request).await?;
     session.printer.txn(response.get_ref())
 }
 
-/// How a transaction is read.
+/// Where a transaction comes from. That decides what the end of the input means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mode {
-    /// Without prompts.
-    Silent,
-    /// With a prompt for each part. An invalid line ends the command, because the input cannot correct it.
-    Prompts,
-    /// With prompts, from a user at a terminal, who can enter an invalid line again.
-    Dialogue,
+enum Source {
+    /// The end of a file ends all parts, because editors drop empty lines there.
+    File,
+    /// The writer of a pipe may have failed. So only the empty line after the third part may be missing.
+    Pipe,
+    /// Ctrl-D abandons the transaction.
+    Terminal,
 }
 
-/// Reads the three parts: compares, success requests, failure requests.
-fn read(input: &mut dyn BufRead, mode: Mode) -> Result<pb::TxnRequest, Failure> {
+/// Reads the three parts, before anything is sent. The input is opened after the first prompt, because that waits for its first bytes.
+fn read(
+    open: impl FnOnce() -> io::Result<Input>,
+    source: Source,
+    prompts: bool,
+) -> Result<pb::TxnRequest, Failure> {
+    let prompt = |text: &str| {
+        if prompts {
+            console::line(text);
+        }
+    };
+    prompt("compares:");
+    let mut reader = Reader {
+        input: open().map_err(|error| invalid(error.to_string()))?,
+        number: 0,
+        source,
+        asks_again: prompts && source == Source::Terminal,
+    };
+    let compare = reader.part(parse_compare, false)?;
+    prompt("success requests (get, put, del):");
+    let success = reader.part(parse_request, source == Source::File)?;
+    prompt("failure requests (get, put, del):");
+    let failure = reader.part(parse_request, source != Source::Terminal)?;
+    reader.refuse_surplus()?;
     Ok(pb::TxnRequest {
-        compare: read_part(input, mode, "compares:", parse_compare)?,
-        success: read_part(
-            input,
-            mode,
-            "success requests (get, put, del):",
-            parse_request,
-        )?,
-        failure: read_part(
-            input,
-            mode,
-            "failure requests (get, put, del):",
-            parse_request,
-        )?,
+        compare,
+        success,
+        failure,
     })
 }
 
-fn read_part<T>(
-    input: &mut dyn BufRead,
-    mode: Mode,
-    prompt: &str,
-    parse: fn(&[u8]) -> Result<T, Failure>,
-) -> Result<Vec<T>, Failure> {
-    if mode != Mode::Silent {
-        console::line(prompt);
-    }
-    let mut part = Vec::new();
-    while let Some(line) = next_line(input)? {
-        match parse(&line) {
-            Ok(parsed) => part.push(parsed),
-            Err(failure) if mode == Mode::Dialogue => {
-                let why = failure.message.unwrap_or_default();
-                console::err(&format!("Ignored this line, enter it again: {why}"));
-            }
-            Err(failure) => return Err(failure),
-        }
-    }
-    Ok(part)
+struct Reader {
+    input: Input,
+    /// The number of the last line.
+    number: usize,
+    source: Source,
+    /// The user can enter an invalid line again.
+    asks_again: bool,
 }
 
-/// Returns the next line, trimmed, or `None` for an empty line, which ends a part. If the input ends within a part,
-/// returns an error, so that an incomplete transaction never runs.
-fn next_line(input: &mut dyn BufRead) -> Result<Option<Vec<u8>>, Failure> {
-    let mut line = Vec::new();
-    input
-        .read_until(b'\n', &mut line)
-        .map_err(|e| invalid(e.to_string()))?;
-    if line.pop() != Some(b'\n') {
-        return Err(invalid("EOF"));
+impl Reader {
+    /// Reads a part up to its empty line. With `may_end`, the end of the input stands for that line.
+    fn part<T>(
+        &mut self,
+        parse: fn(&[u8]) -> Result<T, Failure>,
+        may_end: bool,
+    ) -> Result<Vec<T>, Failure> {
+        let mut part = Vec::new();
+        loop {
+            let line = self.line()?;
+            let is_whole = line.is_empty() || self.source == Source::File;
+            if !line.ends_with(b"\n") && !(may_end && is_whole) {
+                let cause = "The input ends too early, so nothing was sent. End each line, and each part by an empty line.";
+                return Err(Failure {
+                    cause: Some(cause.into()),
+                    ..invalid("EOF")
+                });
+            }
+            if line.trim_ascii().is_empty() {
+                return Ok(part);
+            }
+            match parse(line.trim_ascii()) {
+                Ok(parsed) => part.push(parsed),
+                Err(failure) if self.asks_again => {
+                    let why = failure.message.unwrap_or_default();
+                    console::err(&format!("Ignored this line, enter it again: {why}"));
+                }
+                Err(failure) => return Err(self.at_line(failure)),
+            }
+        }
     }
-    let trimmed = line.trim_ascii();
-    Ok((!trimmed.is_empty()).then(|| trimmed.to_vec()))
+
+    /// Checks the rest of a file, and what has arrived from a pipe. Its writer may wait for the result before it closes the pipe.
+    fn refuse_surplus(&mut self) -> Result<(), Failure> {
+        while self.source == Source::File || self.input.buffer().contains(&b'\n') {
+            match &self.line()?[..] {
+                [] => break,
+                line if line.trim_ascii().is_empty() => {}
+                _ => return Err(self.at_line(invalid(SURPLUS))),
+            }
+        }
+        match self.input.buffer().trim_ascii() {
+            [] => Ok(()),
+            _ => Err(invalid(SURPLUS)),
+        }
+    }
+
+    /// Returns the next line with its line feed. It is empty at the end of the input.
+    fn line(&mut self) -> Result<Vec<u8>, Failure> {
+        let mut line = Vec::new();
+        let read = self.input.read_until(b'\n', &mut line);
+        read.map_err(|error| invalid(error.to_string()))?;
+        self.number += 1;
+        Ok(line)
+    }
+
+    fn at_line(&self, failure: Failure) -> Failure {
+        let cause = format!("Line {} is invalid, so nothing was sent.", self.number);
+        Failure {
+            cause: Some(cause),
+            ..failure
+        }
+    }
 }
 
 /// Parses a comparison, such as `mod("key") > "0"`.
 fn parse_compare(line: &[u8]) -> Result<Compare, Failure> {
-    let line = String::from_utf8_lossy(line);
+    let line = escaped_text(line)?;
     let malformed = || invalid(format!("malformed comparison: {line}"));
     let (target, rest) = line.split_once('(').ok_or_else(malformed)?;
     let mut scan = Scanner::new(rest);
@@ -124,6 +176,11 @@ fn parse_compare(line: &[u8]) -> Result<Compare, Failure> {
             quote(value.as_deref().unwrap_or_default())
         )));
     };
+    if !scan.rest.is_empty() {
+        return Err(invalid(format!(
+            "malformed comparison: {line} (text follows the value; write each comparison on its own line, and all must hold)"
+        )));
+    }
     let number = |base| {
         parse_int(&String::from_utf8_lossy(value), base)
             .map_err(|_| invalid(format!("invalid txn compare request: {line}")))
@@ -216,14 +273,7 @@ impl<'a> Scanner<'a> {
             self.rest = rest;
             return Some(text.as_bytes().to_vec());
         }
-        let inner = self.rest.strip_prefix('"')?;
-        let mut escaped = false;
-        let end = inner.find(|c| {
-            let ends = c == '"' && !escaped;
-            escaped = c == '\\' && !escaped;
-            ends
-        })?;
-        let (literal, rest) = self.rest.split_at(end + 2);
+        let (literal, rest) = self.rest.split_at(quoted_length(self.rest.as_bytes())?);
         self.rest = rest;
         unquote(literal)
     }
@@ -246,6 +296,9 @@ fn parse_request(line: &[u8]) -> Result<pb::RequestOp, Failure> {
         .ok_or_else(unreadable)?;
     let mut values = ParsedFlags::new(flags.iter().collect());
     let words = values.parse(&words).map_err(|_| unreadable())?;
+    for flag in OUTPUT_FLAGS.iter().filter(|it| values.bool(it)) {
+        console::err(&format!("Warning: --{flag} has no effect in a transaction"));
+    }
     let request = match name {
         // Standard input contains the transaction itself, so a value must be on the command's line.
         "put" => Request::RequestPut(kv::put_request(
@@ -260,50 +313,6 @@ fn parse_request(line: &[u8]) -> Result<pb::RequestOp, Failure> {
     Ok(pb::RequestOp {
         request: Some(request),
     })
-}
-
-/// Splits a line into words. `"…"` supports Go's escapes, `'…'` none.
-pub fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, Failure> {
-    let space = |b: &u8| b.is_ascii_whitespace();
-    let mut words = Vec::new();
-    let mut rest = line;
-    while let Some(&first) = rest.first() {
-        let (length, word) = match first {
-            b'"' => {
-                let mut escaped = false;
-                let end = rest.iter().skip(1).position(|&b| {
-                    let ends = b == b'"' && !escaped;
-                    escaped = b == b'\\' && !escaped;
-                    ends
-                });
-                match end {
-                    Some(end) => {
-                        let literal = &rest[..end + 2];
-                        let word =
-                            unquote_bytes(literal).ok_or_else(|| invalid("invalid syntax"))?;
-                        (literal.len(), Some(word))
-                    }
-                    None => (1, None),
-                }
-            }
-            b'\'' => match rest.iter().skip(1).position(|&b| b == b'\'') {
-                Some(end) => (end + 2, Some(rest[1..=end].to_vec())),
-                None => (1, None),
-            },
-            b if space(&b) => (1, None),
-            _ => {
-                let length = rest.iter().position(space).unwrap_or(rest.len());
-                (length, Some(rest[..length].to_vec()))
-            }
-        };
-        words.extend(word);
-        rest = &rest[length..];
-    }
-    Ok(words)
-}
-
-fn unquote_bytes(literal: &[u8]) -> Option<Vec<u8>> {
-    unquote(&String::from_utf8_lossy(literal))
 }
 
 #[cfg(test)]
@@ -322,7 +331,7 @@ mod tests {
         let c = compare(r#"value("a\"b\x00") !=   "v w""#).unwrap();
         assert_eq!(&c.key[..], b"a\"b\0");
         assert_eq!(c.target_union, Some(TargetUnion::Value("v w".into())));
-        let c = compare("ver(`k`) = `7` and more").unwrap();
+        let c = compare("ver(`k`) = `7`").unwrap();
         assert_eq!(c.target_union, Some(TargetUnion::Version(7)));
         let c = compare(r#"lease("k") = "1f""#).unwrap();
         assert_eq!(c.target_union, Some(TargetUnion::Lease(31)));
@@ -356,26 +365,7 @@ mod tests {
             assert_eq!(compare(line), Err(message.to_owned()));
         }
         assert!(compare(r#"mod("k") ? "0""#).is_err());
-    }
-
-    #[test]
-    fn a_line_is_split_into_quoted_words() {
-        let words = |line: &str| {
-            split(line.as_bytes()).map(|w| {
-                w.into_iter()
-                    .map(|w| super::super::text(&w))
-                    .collect::<Vec<_>>()
-            })
-        };
-        assert_eq!(words("put  a b").unwrap(), ["put", "a", "b"]);
-        assert_eq!(
-            words(r#"put 'a b' "c\td""#).unwrap(),
-            ["put", "a b", "c\td"]
-        );
-        assert_eq!(words(r#"put a"b c"#).unwrap(), ["put", "a\"b", "c"]);
-        assert_eq!(words(r#"put "open end"#).unwrap(), ["put", "open", "end"]);
-        assert_eq!(words(r#"put "" ''"#).unwrap(), ["put", "", ""]);
-        assert!(words(r#"put "\q" x"#).is_err());
+        assert!(compare(r#"mod("k") > "0" && mod("l") > "0""#).is_err());
     }
 
     #[test]
@@ -405,31 +395,36 @@ mod tests {
         assert_eq!(parse("put a").unwrap_err().0, 128);
     }
 
-    #[test]
-    fn interactive_input_asks_again_after_an_invalid_line() {
-        let typed = "mod(k) > 0\nmod(\"k\") > \"0\"\n\nputt a b\nput a b\n\n\n";
-        let request = read(&mut typed.as_bytes(), Mode::Dialogue).unwrap();
-        assert_eq!((request.compare.len(), request.success.len()), (1, 1));
-        assert_eq!(
-            read(&mut typed.as_bytes(), Mode::Prompts).unwrap_err().code,
-            3
-        );
+    /// Returns the number of lines in each part; `None` if the input is refused.
+    fn parts(input: &'static str, source: Source, prompts: bool) -> Option<[usize; 3]> {
+        let open = || Ok(Input::new(Box::new(input.as_bytes())));
+        let read = read(open, source, prompts).ok()?;
+        Some([read.compare.len(), read.success.len(), read.failure.len()])
     }
 
     #[test]
-    fn truncated_input_is_refused() {
-        let parse =
-            |text: &str| read(&mut text.as_bytes(), Mode::Silent).map_err(|f| (f.code, f.message));
-        assert_eq!(parse("").unwrap_err(), (3, Some("EOF".into())));
-        assert_eq!(parse("\n\nput a b").unwrap_err(), (3, Some("EOF".into())));
-        let whole = parse("ver(\"a\") = \"0\"\n\nput a b\n\nget a\nget b\n\n").unwrap();
-        assert_eq!(
-            (
-                whole.compare.len(),
-                whole.success.len(),
-                whole.failure.len()
-            ),
-            (1, 1, 2)
-        );
+    fn only_a_user_at_a_terminal_can_enter_a_line_again() {
+        let typed = "mod(k) > 0\nmod(\"k\") > \"0\"\n\nputt a b\nput a b\n\n\n";
+        assert_eq!(parts(typed, Source::Terminal, true), Some([1, 1, 0]));
+        assert_eq!(parts(typed, Source::Pipe, true), None);
+    }
+
+    #[test]
+    fn only_a_file_may_end_within_a_line_or_the_second_part() {
+        let (success, both) = (Some([0, 1, 0]), Some([0, 1, 1]));
+        for (input, wanted) in [
+            ("", [None; 3]),
+            ("ver(\"a\") = \"0\"\n", [None; 3]),
+            ("\ndel --prefix /app", [success, None, None]),
+            ("\ndel a\n", [success, None, None]),
+            ("\ndel a\n\n", [success, success, None]),
+            ("\ndel a\n\nget a", [both, None, None]),
+            ("\ndel a\n\nget a\n", [both, both, None]),
+            ("\ndel a\n\n\n\n \n", [success; 3]),
+            ("\ndel a\n\n\n\nget b", [None; 3]),
+        ] {
+            let sources = [Source::File, Source::Pipe, Source::Terminal];
+            assert_eq!(sources.map(|it| parts(input, it, false)), wanted, "{input}");
+        }
     }
 }

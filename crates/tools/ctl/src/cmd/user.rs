@@ -4,7 +4,7 @@ use ferrite_cli::program::Invocation;
 use ferrite_client::pb;
 use ferrite_proto::authpb;
 
-use super::{Words, no_words, one_word, text};
+use super::{Words, one_word, text};
 use crate::console;
 use crate::exit::Failure;
 use crate::prompt;
@@ -38,6 +38,11 @@ pub async fn add(call: &Invocation) -> Result<(), Failure> {
     let given = name(&call.words, "add")?;
     let no_password = call.values.bool("no-password");
     let flag = call.values.text("new-user-password");
+    if no_password && !flag.is_empty() {
+        return Err(Failure::args(
+            "--no-password and --new-user-password exclude each other",
+        ));
+    }
     let (name, password) = if no_password {
         (given, String::new())
     } else if !flag.is_empty() {
@@ -97,7 +102,6 @@ pub async fn get(call: &Invocation) -> Result<(), Failure> {
 
 /// `user list`.
 pub async fn list(call: &Invocation) -> Result<(), Failure> {
-    no_words(&call.words, "user list command requires no arguments")?;
     let session = &Session::open(call)?;
     let client = session.patient_client().await?;
     let response = client.auth().user_list(pb::AuthUserListRequest {}).await?;

@@ -2,18 +2,19 @@
 //! command.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, IsTerminal};
+use std::io::{self, BufRead, IsTerminal};
 
 use ferrite_cli::program::Invocation;
 use ferrite_client::{WatchEvent, Watcher, pb, prefix_end};
 use ferrite_proto::mvccpb;
 
-use super::{Words, text, txn};
+use super::{Words, text};
 use crate::child;
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::flags::WATCH;
 use crate::go_text::quote;
+use crate::line_input;
 use crate::output::simple::event_name;
 use crate::session::Session;
 use ferrite_cli::flags::{Flag, ParseError, ParsedFlags};
@@ -23,6 +24,7 @@ const RANGE_END: &str = "ETCDCTL_WATCH_RANGE_END";
 const COUNT: &str = "bad number of arguments";
 const CONFLICT: &str = "bad number of arguments (found conflicting environment key)";
 const SEPARATOR: &str = "bad number of arguments (found separator --, but no commands)";
+const SURPLUS: &str = "watch takes a key and at most one range_end; put -- before a command, and use -i for several keys";
 /// Maximum number of lines that are read ahead from standard input.
 const LINES_MAX: usize = 16;
 
@@ -100,6 +102,7 @@ fn request(values: &ParsedFlags, words: &Words) -> Result<pb::WatchCreateRequest
     let prefix = values.bool("prefix");
     let key = words.first().cloned().unwrap_or_default();
     let (key, range_end) = match words {
+        [_, _, _, ..] => return Err(SURPLUS.to_owned()),
         [_, _] if prefix => {
             return Err("`range_end` and `--prefix` are mutually exclusive".to_owned());
         }
@@ -126,6 +129,12 @@ fn request(values: &ParsedFlags, words: &Words) -> Result<pb::WatchCreateRequest
 pub async fn run(call: &Invocation) -> Result<(), Failure> {
     let environment = Environment::read()?;
     if call.values.bool("interactive") {
+        let mut flags = WATCH.iter().filter(|it| it.name != "interactive");
+        if !call.words.is_empty() || flags.any(|it| call.values.changed(it.name)) {
+            return Err(Failure::args(
+                "watch -i takes keys, flags and commands only in the lines of standard input",
+            ));
+        }
         return interactive(&Session::open(call)?, &environment).await;
     }
     let order = parse_watch_args(&environment, call.values.known().to_vec(), &call.arguments)?;
@@ -152,7 +161,7 @@ async fn interactive(session: &Session, environment: &Environment) -> Result<(),
     let mut watcher = Watcher::new(session.client().await?, true);
     let mut commands: BTreeMap<u64, Vec<Vec<u8>>> = BTreeMap::new();
     let mut lines = lines();
-    let dialogue = std::io::stdin().is_terminal();
+    let dialogue = io::stdin().is_terminal();
     // ID of the watch being created. The next line is read only after the server has confirmed it.
     let mut making = None;
     loop {
@@ -169,7 +178,7 @@ async fn interactive(session: &Session, environment: &Environment) -> Result<(),
                 }
             }
             line = lines.recv(), if making.is_none() => {
-                let line = line.unwrap_or_else(|| Err("EOF".to_owned())).map_err(|error| {
+                let line = line.unwrap_or_else(|| Err(io::Error::other("EOF"))).map_err(|error| {
                     Failure::new(
                         exit::INVALID_INPUT,
                         format!("error reading watch request line: {error}"),
@@ -200,23 +209,12 @@ async fn interactive(session: &Session, environment: &Environment) -> Result<(),
     }
 }
 
-/// Reads standard input line by line on a separate thread.
-fn lines() -> tokio::sync::mpsc::Receiver<Result<Vec<u8>, String>> {
+/// Reads standard input line by line on a separate thread. The channel closes at the end of the input.
+fn lines() -> tokio::sync::mpsc::Receiver<io::Result<Vec<u8>>> {
     let (sender, receiver) = tokio::sync::mpsc::channel(LINES_MAX);
-    std::thread::spawn(move || {
-        loop {
-            let mut line = Vec::new();
-            let read = console::stdin().read_until(b'\n', &mut line);
-            let line = match read {
-                Ok(_) if line.pop() == Some(b'\n') => Ok(line),
-                Ok(_) => Err("EOF".to_owned()),
-                Err(error) => Err(error.to_string()),
-            };
-            let last = line.is_err();
-            if sender.blocking_send(line).is_err() || last {
-                return;
-            }
-        }
+    std::thread::spawn(move || match line_input::open() {
+        Ok(input) => (input.split(b'\n')).try_for_each(|line| sender.blocking_send(line)),
+        Err(error) => sender.blocking_send(Err(error)),
     });
     receiver
 }
@@ -229,7 +227,7 @@ enum Line {
 }
 
 fn parse_line(environment: &Environment, line: &[u8]) -> Result<Line, Failure> {
-    let words = txn::split(line)?;
+    let words = line_input::split(line)?;
     let typed = text(line);
     Ok(match words.first().map(|w| &w[..]) {
         None => Line::Wrong(format!(
@@ -348,7 +346,6 @@ mod tests {
             bad("`range_end` and `--prefix` are mutually exclusive")
         );
         assert_eq!(given("", "", "foo --bogus"), bad("unknown flag: --bogus"));
-        // If there are more words than a range has, the extra words and the range end are ignored.
-        assert_eq!(given("", "", "foo bar baz"), ok("foo", "", 0));
+        assert_eq!(given("", "", "foo bar baz"), bad(SURPLUS));
     }
 }

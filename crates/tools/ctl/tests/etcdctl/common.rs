@@ -242,9 +242,10 @@ impl Terminal {
     }
 }
 
-/// Standard error without the lines that say why the connections to members failed. etcd's program does not print them.
+/// Standard error without the lines that give the cause of an error. etcd's program does not print them.
 pub fn without_causes(stderr: &str) -> String {
-    const CAUSES: [&str; 5] = [
+    const CAUSES: [&str; 6] = [
+        "so nothing was sent.",
         "nothing listens at ",
         " is no endpoint: ",
         " did not answer in time: ",

@@ -20,6 +20,7 @@ mod mirror;
 mod oracle;
 mod playground;
 mod program;
+mod surplus;
 mod top;
 mod v2_cluster;
 mod watch;

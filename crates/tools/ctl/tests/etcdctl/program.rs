@@ -68,9 +68,8 @@ fn typos_get_a_suggestion() {
         slip.stderr,
         "Error: unknown flag: --perv-kv\nDid you mean --prev-kv?\nRun 'etcdctl put --help' for usage.\n"
     );
-    // etcd's program prints help here and returns 0, too.
     let slip = ctl(&["member", "lst"]);
-    assert_eq!(slip.code, Some(0));
+    assert_eq!(slip.code, Some(1));
     assert!(
         slip.stderr
             .contains("unknown command \"lst\" for \"etcdctl member\"")

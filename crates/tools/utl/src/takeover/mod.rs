@@ -53,7 +53,6 @@ pub enum TakeoverCommand {
 /// The reason why the step is blocked, or the error and the state in which it left the cluster.
 pub fn run(what: TakeoverCommand, call: &Invocation) -> Result<(), Failure> {
     offline::data_dir(call)?;
-    offline::no_words(call)?;
     let values = &call.values;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -4,7 +4,7 @@
 use ferrite_cli::removed_flags;
 use ferrite_client::tls::{ClientTls, ServerTls, TlsError, TlsInfo, suites_warning};
 use ferrite_settings::values::Values;
-use ferrite_settings::{tls, tls_rule};
+use ferrite_settings::{mistakes, tls};
 
 use super::blocker::Blocker;
 use super::cluster_status::MemberStatus;
@@ -67,8 +67,7 @@ fn belong_to(values: &Values, member: &MemberStatus) -> bool {
 
 /// Returns why Ferrite would refuse these settings, and the notes about them.
 fn judge(program: &RunningProgram, values: &Values) -> (Vec<String>, Vec<String>) {
-    let faults = tls_rule::member_faults(values);
-    let mut faults: Vec<String> = faults.iter().map(ToString::to_string).collect();
+    let mut faults = mistakes::of_member(values);
     let mut notes = Vec::from_iter(suites_warning(&values.list("cipher-suites")));
     if !values.is_set("cors") {
         notes.push(NO_CORS.to_owned());

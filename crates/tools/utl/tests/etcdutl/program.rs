@@ -24,6 +24,11 @@ fn invalid_arguments_get_cobras_errors() {
             "unknown command \"archive\" for \"etcdutl\"",
         ),
         (&["--foo"], 1, "unknown flag: --foo"),
+        (
+            &["defrag", "--data-dir=a", "b"],
+            128,
+            "defrag accepts no arguments; name one directory with --data-dir",
+        ),
         (&["defrag"], 1, "required flag(s) \"data-dir\" not set"),
         (
             &["migrate"],

@@ -335,8 +335,8 @@ async fn the_gateway_follows_its_flag_and_is_served_on_http_listeners() {
     let cluster = one(ServerKind::Ferrite, &[&flag]).await;
     let answer = post(&http, "/v3/maintenance/status", "").await;
     assert_eq!(answer.status, "HTTP/1.1 200 OK");
-    let request = b"POST /v3/maintenance/status HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n";
-    assert!(told(cluster.member(0).endpoint(), request).await.is_empty());
+    let answer = post(cluster.member(0).endpoint(), "/v3/maintenance/status", "").await;
+    assert!(answer.body.contains(&http), "{}", answer.body);
 
     // With TLS the gateway also speaks HTTP/2.
     let dir = tempfile::tempdir().expect("a folder");

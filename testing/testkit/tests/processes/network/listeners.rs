@@ -580,13 +580,14 @@ async fn http_and_grpc_can_have_separate_addresses() {
         r#"{"health":"true","reason":""}"#
     );
     assert_eq!(wire::get(&http, "/nope").await.body, "404 page not found\n");
-    assert!(
-        told(&grpc, b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n")
-            .await
-            .is_empty()
-    );
+    let answer = wire::get(&grpc, "/version").await;
+    assert_eq!(answer.status, "HTTP/1.1 421 Misdirected Request");
+    let advice = format!("send HTTP requests to {http}");
+    assert!(answer.body.contains(&advice), "{}", answer.body);
     let preface = [wire::PREFACE, &frame(wire::SETTINGS, 0, 0, &[])].concat();
     assert!(told(&http, &preface).await.is_empty());
+    cluster.member(0).await_log(&advice).await;
+    cluster.member(0).await_log("serves only HTTP/1").await;
     let log = cluster.member(0).log();
     for traffic in ["grpc", "http"] {
         assert!(

@@ -1010,6 +1010,12 @@ async fn a_revoked_certificate_is_refused_beside_a_separate_http_port() {
     let builder = Cluster::builder().encrypted_clients(tls_files.pki.client(Some(&valid)));
     let cluster = builder.extra_args(&refs(&flags)).start().await;
     put(&cluster.client(0), "k", "v").await;
+    let text = refused(
+        &ferrite_program("etcdctl"),
+        &http,
+        &tls_files.showing(&valid),
+    );
+    assert!(text.contains("this port serves only HTTP"), "{text}");
     for endpoint in [cluster.member(0).endpoint(), &http] {
         let text = refused(
             &ferrite_program("etcdctl"),

@@ -14,3 +14,4 @@ pub fn open_read_only(file: &std::path::Path) -> Db {
     };
     Db::open(file, options).unwrap_or_else(|error| panic!("{}: {error}", file.display()))
 }
+pub mod machine;

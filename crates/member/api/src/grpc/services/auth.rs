@@ -324,9 +324,28 @@ impl Auth for AuthService {
         &self,
         request: Request<AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<AuthRoleGrantPermissionResponse>, Status> {
-        let header = self
-            .change(request, |r| &mut r.auth_role_grant_permission)
-            .await?;
+        let (caller, grant) = self.admit(request)?;
+        let propose = || {
+            self.propose(&caller, grant.clone(), |r| {
+                &mut r.auth_role_grant_permission
+            })
+        };
+        let mut header = header_only(propose().await?)?;
+        // The apply stage replaces only the first permission of a key, because members of etcd do. A revocation removes all
+        // permissions of the range, so that the role keeps nothing but this grant.
+        let state = self.member.node.auth().state();
+        if let Some(given) = &grant.perm
+            && state.outlasts_grant(&grant.name, given)
+        {
+            let revocation = AuthRoleRevokePermissionRequest {
+                role: grant.name.clone(),
+                key: given.key.clone(),
+                range_end: given.range_end.clone(),
+            };
+            self.propose(&caller, revocation, |r| &mut r.auth_role_revoke_permission)
+                .await?;
+            header = header_only(propose().await?)?;
+        }
         Ok(Response::new(AuthRoleGrantPermissionResponse { header }))
     }
 

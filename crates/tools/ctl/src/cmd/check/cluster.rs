@@ -146,10 +146,6 @@ fn find(list: &[pb::Member], wanted: &str) -> Result<u64, Failure> {
 
 /// `check cluster`.
 pub async fn cluster(call: &Invocation) -> Result<(), Failure> {
-    crate::cmd::no_words(
-        &call.words,
-        "check cluster accepts no arguments; name members with --endpoints or --without",
-    )?;
     if call.values.changed("without") && call.values.text("without").is_empty() {
         return Err(Failure::args("--without needs the name or ID of a member"));
     }

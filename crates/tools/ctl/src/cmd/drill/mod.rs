@@ -21,7 +21,6 @@ use ferrite_client::{Client, describe, pb, prefix_end};
 use parking_lot::Mutex;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cmd::Words;
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::go_text::parse_uint;
@@ -109,11 +108,7 @@ pub struct Plan {
 }
 
 /// Parses the flags.
-fn plan(values: &ParsedFlags, words: &Words) -> Result<Plan, Failure> {
-    super::no_words(
-        words,
-        "drill command accepts no arguments: members are named by --local, --pids or --containers",
-    )?;
+fn plan(values: &ParsedFlags) -> Result<Plan, Failure> {
     let (pids, containers) = (values.list("pids"), values.list("containers"));
     let place = match (values.bool("local"), pids.is_empty(), containers.is_empty()) {
         (true, true, true) => MemberSelector::Local,
@@ -170,7 +165,7 @@ fn failed(message: impl Into<String>) -> Failure {
 
 /// `drill`.
 pub async fn run(call: &Invocation) -> Result<(), Failure> {
-    let plan = plan(&call.values, &call.words)?;
+    let plan = plan(&call.values)?;
     let session = &Session::open(call)?;
     let json = match session.printer.form {
         OutputFormat::Simple | OutputFormat::Table => false,

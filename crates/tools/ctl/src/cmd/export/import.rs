@@ -152,10 +152,6 @@ async fn preview(client: &Client, pairs: &[Pair]) -> Result<(), Failure> {
 
 /// `import`.
 pub async fn import(call: &Invocation) -> Result<(), Failure> {
-    crate::cmd::no_words(
-        &call.words,
-        "import reads standard input: etcdctl import < FILE",
-    )?;
     let session = &Session::open(call)?;
     let mut input = Vec::new();
     let read = console::stdin().read_to_end(&mut input);

@@ -51,8 +51,7 @@ pub struct Plan {
 }
 
 /// Parses the flags.
-fn plan(values: &ParsedFlags, words: &super::Words) -> Result<Plan, Failure> {
-    super::no_words(words, "playground command accepts no arguments")?;
+fn plan(values: &ParsedFlags) -> Result<Plan, Failure> {
     let path = |name: &str| match values.text(name) {
         text if text.is_empty() => Ok(None),
         text => std::path::absolute(&text)
@@ -177,7 +176,7 @@ fn choose_witness(
 
 /// `playground`.
 pub async fn run(call: &Invocation) -> Result<(), Failure> {
-    let plan = plan(&call.values, &call.words)?;
+    let plan = plan(&call.values)?;
     let failed = |what: &str, error: std::io::Error| {
         Failure::new(exit::ERROR, format!("cannot {what}: {error}"))
     };

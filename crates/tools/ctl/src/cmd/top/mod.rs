@@ -53,8 +53,7 @@ impl Plan {
 }
 
 /// Parses the flags.
-fn plan(values: &ParsedFlags, words: &super::Words) -> Result<Plan, Failure> {
-    super::no_words(words, "top command accepts no arguments")?;
+fn plan(values: &ParsedFlags) -> Result<Plan, Failure> {
     let interval = values.duration("interval");
     if interval < INTERVAL_MIN {
         return Err(Failure::args("--interval must be 100ms at least"));
@@ -79,7 +78,7 @@ fn plan(values: &ParsedFlags, words: &super::Words) -> Result<Plan, Failure> {
 
 /// `top`.
 pub async fn run(call: &Invocation) -> Result<(), Failure> {
-    let plan = plan(&call.values, &call.words)?;
+    let plan = plan(&call.values)?;
     let session = &Session::open(call)?;
     let json = session.printer.wants_json()?;
     let mut looker = Sampler::new(session, plan.cluster)?;
