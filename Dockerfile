@@ -48,7 +48,7 @@ RUN mkdir /volume && mkdir -m 1777 /volume/etcd
 
 # No command runs in this stage, so that it may be for another processor.
 FROM ${BASE}
-ARG VERSION=0.4.0
+ARG VERSION=0.5.0
 LABEL org.opencontainers.image.title="Ferrite" \
       org.opencontainers.image.description="etcd, rebuilt in Rust" \
       org.opencontainers.image.licenses="Apache-2.0" \

@@ -33,7 +33,7 @@ jobs:
         with:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v3
-      # This version of the action installs cosign 3, with which docs/start/verify.md checks the signatures.
+      # This version of the action installs cosign 3, with which SECURITY.md checks the signatures.
       - uses: sigstore/cosign-installer@v4.1.4
       - name: Install the tools for arm64
         run: |

@@ -17,7 +17,7 @@ metadata:
     app.kubernetes.io/component: backup
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   annotations:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
@@ -37,7 +37,7 @@ metadata:
     app.kubernetes.io/component: bind
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   # At this limit, Kubernetes would delete the pod with its log.
   backoffLimit: 1000
@@ -63,7 +63,7 @@ spec:
       restartPolicy: OnFailure
       containers:
         - name: bind
-          image: "ferrite-etcd:0.4.0"
+          image: "ferrite-etcd:0.5.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -94,7 +94,7 @@ metadata:
     app.kubernetes.io/component: snapshots
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   schedule: "15 */6 * * *"
   concurrencyPolicy: Forbid
@@ -108,7 +108,7 @@ spec:
         app.kubernetes.io/component: snapshots
         app.kubernetes.io/instance: etcd
         app.kubernetes.io/name: ferrite
-        app.kubernetes.io/version: 0.4.0
+        app.kubernetes.io/version: 0.5.0
     spec:
       backoffLimit: 3
       activeDeadlineSeconds: 3600
@@ -134,7 +134,7 @@ spec:
           restartPolicy: Never
           containers:
             - name: backup
-              image: "ferrite-etcd:0.4.0"
+              image: "ferrite-etcd:0.5.0"
               imagePullPolicy: IfNotPresent
               securityContext:
                 allowPrivilegeEscalation: false

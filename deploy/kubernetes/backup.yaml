@@ -18,7 +18,7 @@ metadata:
     app.kubernetes.io/component: backup
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   annotations:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
@@ -38,7 +38,7 @@ metadata:
     app.kubernetes.io/component: bind
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   # At this limit, Kubernetes would delete the pod with its log.
   backoffLimit: 1000
@@ -64,7 +64,7 @@ spec:
       restartPolicy: OnFailure
       containers:
         - name: bind
-          image: "ferrite-etcd:0.4.0"
+          image: "ferrite-etcd:0.5.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -95,7 +95,7 @@ metadata:
     app.kubernetes.io/component: snapshots
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   schedule: "15 */6 * * *"
   concurrencyPolicy: Forbid
@@ -109,7 +109,7 @@ spec:
         app.kubernetes.io/component: snapshots
         app.kubernetes.io/instance: etcd
         app.kubernetes.io/name: ferrite
-        app.kubernetes.io/version: 0.4.0
+        app.kubernetes.io/version: 0.5.0
     spec:
       backoffLimit: 3
       activeDeadlineSeconds: 3600
@@ -135,7 +135,7 @@ spec:
           restartPolicy: Never
           containers:
             - name: backup
-              image: "ferrite-etcd:0.4.0"
+              image: "ferrite-etcd:0.5.0"
               imagePullPolicy: IfNotPresent
               securityContext:
                 allowPrivilegeEscalation: false

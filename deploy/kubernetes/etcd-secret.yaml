@@ -22,7 +22,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   # The pods of another namespace may need the class, such as those from which this release was copied.
   annotations:
     helm.sh/resource-policy: keep
@@ -39,7 +39,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   podSelector:
     matchLabels:
@@ -71,7 +71,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   # `kubectl drain` evicts one member at a time, and waits until it is ready on another node.
   maxUnavailable: 1
@@ -88,7 +88,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -99,7 +99,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -110,7 +110,7 @@ metadata:
     app.kubernetes.io/component: secret
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -121,7 +121,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [get]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [data-etcd-0, data-etcd-1, data-etcd-2, data-etcd-3, data-etcd-4, data-etcd-5, data-etcd-6, data-etcd-7, data-etcd-8], verbs: [get]}
@@ -145,7 +145,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [get]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [data-etcd-0, data-etcd-1, data-etcd-2, data-etcd-3, data-etcd-4, data-etcd-5, data-etcd-6, data-etcd-7, data-etcd-8], verbs: [get]}
@@ -161,7 +161,7 @@ metadata:
     app.kubernetes.io/component: secret
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 rules:
   # The job can neither read nor change any secret.
   - {apiGroups: [""], resources: [secrets], verbs: [create]}
@@ -176,7 +176,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -194,7 +194,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -212,7 +212,7 @@ metadata:
     app.kubernetes.io/component: secret
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -230,7 +230,7 @@ metadata:
     app.kubernetes.io/component: secret
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   # At this limit, Kubernetes would delete the pod with its log.
   backoffLimit: 1000
@@ -257,7 +257,7 @@ spec:
       restartPolicy: OnFailure
       containers:
         - name: secret
-          image: "ferrite-etcd:0.4.0"
+          image: "ferrite-etcd:0.5.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -286,7 +286,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   # Gives each pod a DNS name before it is ready. Members need these names to find each other, and are ready only after that.
   clusterIP: None
@@ -308,7 +308,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   selector:
     app: etcd
@@ -326,7 +326,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 data:
   members: "3"
 ---
@@ -339,7 +339,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   annotations:
     ferrite/values: "3ef743434615d24e"
 spec:
@@ -401,7 +401,7 @@ spec:
       # Announces the address, executes a restore or a recovery, and keeps the data of a replaced cluster from running.
       initContainers:
         - name: prepare
-          image: "ferrite-etcd:0.4.0"
+          image: "ferrite-etcd:0.5.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -449,7 +449,7 @@ spec:
               readOnly: true
       containers:
         - name: etcd
-          image: "ferrite-etcd:0.4.0"
+          image: "ferrite-etcd:0.5.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -589,7 +589,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   replicas: 1
   # The controller of an earlier revision is idle. So with an image that does not start, no member is replaced.
@@ -625,7 +625,7 @@ spec:
       priorityClassName: "etcd"
       containers:
         - name: controller
-          image: "ferrite-etcd:0.4.0"
+          image: "ferrite-etcd:0.5.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

@@ -33,7 +33,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   # The pods of another namespace may need the class, such as those from which this release was copied.
   annotations:
     helm.sh/resource-policy: keep
@@ -50,7 +50,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   # `kubectl drain` evicts one member at a time, and waits until it is ready on another node.
   maxUnavailable: 1
@@ -67,7 +67,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -78,7 +78,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -89,7 +89,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [get]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [data-etcd-0, data-etcd-1, data-etcd-2, data-etcd-3, data-etcd-4, data-etcd-5, data-etcd-6, data-etcd-7, data-etcd-8], verbs: [get]}
@@ -113,7 +113,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [get]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [data-etcd-0, data-etcd-1, data-etcd-2, data-etcd-3, data-etcd-4, data-etcd-5, data-etcd-6, data-etcd-7, data-etcd-8], verbs: [get]}
@@ -129,7 +129,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -147,7 +147,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -165,7 +165,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   # Gives each pod a DNS name before it is ready. Members need these names to find each other, and are ready only after that.
   clusterIP: None
@@ -187,7 +187,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   selector:
     app: etcd
@@ -205,7 +205,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 data:
   members: "3"
 ---
@@ -218,7 +218,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   annotations:
     ferrite/values: "b762d0684ff3db1b"
 spec:
@@ -280,7 +280,7 @@ spec:
       # Announces the address, executes a restore or a recovery, and keeps the data of a replaced cluster from running.
       initContainers:
         - name: prepare
-          image: "ferrite-etcd:0.4.0"
+          image: "ferrite-etcd:0.5.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -328,7 +328,7 @@ spec:
               readOnly: true
       containers:
         - name: etcd
-          image: "ferrite-etcd:0.4.0"
+          image: "ferrite-etcd:0.5.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -492,7 +492,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   replicas: 1
   # The controller of an earlier revision is idle. So with an image that does not start, no member is replaced.
@@ -528,7 +528,7 @@ spec:
       priorityClassName: "etcd"
       containers:
         - name: controller
-          image: "ferrite-etcd:0.4.0"
+          image: "ferrite-etcd:0.5.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

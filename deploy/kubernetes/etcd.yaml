@@ -26,7 +26,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   # The pods of another namespace may need the class, such as those from which this release was copied.
   annotations:
     helm.sh/resource-policy: keep
@@ -43,7 +43,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   podSelector:
     matchLabels:
@@ -80,7 +80,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   # `kubectl drain` evicts one member at a time, and waits until it is ready on another node.
   maxUnavailable: 1
@@ -97,7 +97,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -108,7 +108,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -119,7 +119,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [get]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [data-etcd-0, data-etcd-1, data-etcd-2, data-etcd-3, data-etcd-4, data-etcd-5, data-etcd-6, data-etcd-7, data-etcd-8], verbs: [get]}
@@ -143,7 +143,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [get]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [data-etcd-0, data-etcd-1, data-etcd-2, data-etcd-3, data-etcd-4, data-etcd-5, data-etcd-6, data-etcd-7, data-etcd-8], verbs: [get]}
@@ -159,7 +159,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -177,7 +177,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -195,7 +195,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   # Gives each pod a DNS name before it is ready. Members need these names to find each other, and are ready only after that.
   clusterIP: None
@@ -217,7 +217,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   selector:
     app: etcd
@@ -235,7 +235,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 data:
   members: "3"
 ---
@@ -248,7 +248,7 @@ metadata:
     app.kubernetes.io/component: member
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   annotations:
     ferrite/values: "bbb894f53536ac2b"
 spec:
@@ -310,7 +310,7 @@ spec:
       # Announces the address, executes a restore or a recovery, and keeps the data of a replaced cluster from running.
       initContainers:
         - name: prepare
-          image: "ferrite-etcd:0.4.0"
+          image: "ferrite-etcd:0.5.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -354,7 +354,7 @@ spec:
               mountPath: /var/lib/etcd
       containers:
         - name: etcd
-          image: "ferrite-etcd:0.4.0"
+          image: "ferrite-etcd:0.5.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -477,7 +477,7 @@ metadata:
     app.kubernetes.io/component: controller
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: ferrite
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   replicas: 1
   # The controller of an earlier revision is idle. So with an image that does not start, no member is replaced.
@@ -513,7 +513,7 @@ spec:
       priorityClassName: "etcd"
       containers:
         - name: controller
-          image: "ferrite-etcd:0.4.0"
+          image: "ferrite-etcd:0.5.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

@@ -5,7 +5,7 @@
 #     - alerts.yml
 #
 # Give each cluster its own job, because the rules count the members of a job. The group etcd-outside uses metrics that
-# members do not have; run/metrics.md lists their exporters. Without these metrics its alerts never fire.
+# members do not have; run/monitor.md lists their exporters. Without these metrics its alerts never fire.
 #
 # A pod that is replaced gets another address, and often another name. A backup is therefore identified by the labels job,
 # cluster, namespace and app, as far as it has them.
@@ -19,7 +19,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped"
-          description: "Start it; if it is gone for good, see recover/disaster-recovery.md, \"One member is lost\"."
+          description: "Start it; if it is gone for good, see run/members.md, \"Replace a member\"."
       # The cluster works with 1 of 3 or 4 members down, and with 2 of 5 or 6. This alert fires when exactly that many
       # are down, so that the next failure would stop the cluster.
       - alert: EtcdMembersDown
@@ -32,7 +32,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.job }}: one more member down, and the quorum is lost"
-          description: "{{ $value }} members cannot be scraped. See recover/disaster-recovery.md, \"One member is lost\"."
+          description: "{{ $value }} members cannot be scraped. See run/members.md, \"Replace a member\"."
       # A pod without an address is no target, so `up` is absent instead of 0.
       - alert: EtcdMembersMissing
         expr: |
@@ -82,7 +82,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }}: the database is damaged, and no member has repaired it"
-          description: "The member's log names the keys. See recover/healing.md, \"When no member can help\"."
+          description: "The member's log names the keys. See recover/damage.md, \"When no member can help\"."
       - alert: EtcdDataDiffers
         expr: ferrite_data_differs{job=~".*etcd.*"} == 1
         for: 1m
@@ -90,7 +90,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }}: its data differs from that of another member"
-          description: "Clients may read wrong values. The member's /readyz names the other members. See recover/healing.md, \"Members compare their data\"."
+          description: "Clients may read wrong values. The member's /readyz names the other members. See recover/damage.md, \"Members compare their data\"."
       - alert: EtcdDamageFound
         expr: |
           time() - ferrite_repair_last_timestamp_seconds{job=~".*etcd.*"} < 86400
@@ -99,7 +99,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has found damage or has healed itself"
-          description: "Check its disk and its memory. See recover/healing.md."
+          description: "Check its disk and its memory. See recover/damage.md."
       - alert: EtcdScrubOverdue
         expr: |
           time() - ferrite_scrub_last_completed_timestamp_seconds{job=~".*etcd.*"} > 3 * 86400
@@ -108,7 +108,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }}: no scrub has ended for three days"
-          description: "The member's log says why, unless --scrub-interval switches scrubs off. See recover/healing.md."
+          description: "The member's log says why, unless --scrub-interval switches scrubs off. See recover/damage.md."
       # A job that has had no member, such as `etcd-backup`, has no quorum to lose.
       - alert: EtcdQuorumLost
         expr: |
@@ -120,7 +120,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.job }}: no quorum is left"
-          description: "{{ $value }} members cannot be scraped; nothing is written. See recover/disaster-recovery.md, \"The quorum is lost\"."
+          description: "{{ $value }} members cannot be scraped; nothing is written. See recover/README.md, \"The quorum is lost\"."
       # The member `Remote` runs, because another member is connected to it. A member counts itself among its known peers.
       - alert: EtcdLinkDown
         expr: |
@@ -156,7 +156,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.job }}: the alarm {{ $labels.alarm_type }} is on, writes are refused"
-          description: "See recover/disaster-recovery.md, \"No space\" or \"A member's data differ\"."
+          description: "See recover/README.md, \"No space\" or \"A member's data differ\"."
       - alert: EtcdDatabaseNearItsQuota
         expr: |
           etcd_mvcc_db_total_size_in_bytes{job=~".*etcd.*"}
@@ -167,7 +167,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }}: the database has {{ $value | humanizePercentage }} of its quota"
-          description: "At the quota every write is refused. See recover/disaster-recovery.md, \"No space\": the same steps help before."
+          description: "At the quota every write is refused. See recover/README.md, \"No space\": the same steps help before."
       # The series of a new pod is too short for a prediction, and jumps when the member receives the database.
       - alert: EtcdDatabaseWillFillUp
         expr: |
@@ -198,7 +198,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }}: a write to the log has lasted {{ $value | humanizeDuration }}"
-          description: "Its disk does not answer, so it counts for no quorum. A cluster of three has no disk to spare. See run/slow-disks.md."
+          description: "Its disk does not answer, so it counts for no quorum. A cluster of three has no disk to spare. See run/overload.md."
       - alert: EtcdSlowSync
         expr: |
           histogram_quantile(0.99, sum by (job, instance, le)

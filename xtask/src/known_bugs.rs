@@ -1,4 +1,4 @@
-//! Injects the bugs of `docs/contribute/known-bugs.md` into a copy of the source, one at a time, and runs the test that is
+//! Injects the bugs of `xtask/tests/known-bugs.md` into a copy of the source, one at a time, and runs the test that is
 //! listed for each. The test must fail, or it would prove nothing.
 //!
 //! This covers bugs that need a change in a single place. Their tests are unit tests, or run the programs of the
@@ -14,7 +14,7 @@ use crate::{WORKSPACE, root, target_dir};
 
 /// A bug to inject.
 struct InjectedBug {
-    /// Its row in `docs/contribute/known-bugs.md`, or a name.
+    /// Its row in `xtask/tests/known-bugs.md`, or a name.
     row: &'static str,
     /// A description of the bug.
     what: &'static str,

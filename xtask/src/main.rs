@@ -59,7 +59,7 @@ enum What {
     Fix,
     /// Inject known bugs into a copy of the source; a test must find each
     Broken {
-        /// Rows of docs/contribute/known-bugs.md [default: all]
+        /// Rows of xtask/tests/known-bugs.md [default: all]
         rows: Vec<String>,
     },
     /// Check licences, bans, sources and advisories of the dependencies

@@ -1,4 +1,4 @@
-//! Checks that the tests in the tables exist: in the contract (`xtask/tests/contract`) and in `docs/contribute/known-bugs.md`.
+//! Checks that the tests in the tables exist: in the contract (`xtask/tests/contract`) and in `xtask/tests/known-bugs.md`.
 
 mod repo;
 
@@ -219,8 +219,8 @@ fn injected_bug_patches_match_the_source() {
 
 #[test]
 fn known_bugs_name_tests_and_switches_that_exist() {
-    let text = std::fs::read_to_string(root().join("docs/contribute/known-bugs.md"))
-        .expect("docs/contribute/known-bugs.md is there");
+    let text = std::fs::read_to_string(root().join("xtask/tests/known-bugs.md"))
+        .expect("xtask/tests/known-bugs.md is there");
     let tests = tests_by_file();
     let known = switches();
     let mut seen = BTreeSet::new();
@@ -262,13 +262,10 @@ fn known_bugs_name_tests_and_switches_that_exist() {
     }
     assert!(
         seen.len() >= 25,
-        "docs/contribute/known-bugs.md has every row, found {}",
+        "xtask/tests/known-bugs.md has every row, found {}",
         seen.len()
     );
-    report(
-        "docs/contribute/known-bugs.md matches the source",
-        &violations,
-    );
+    report("xtask/tests/known-bugs.md matches the source", &violations);
 }
 
 #[test]

@@ -2,8 +2,8 @@ apiVersion: v2
 name: ferrite
 description: etcd, rebuilt in Rust. A cluster that replaces lost members by itself, with TLS, users, backups and alerts.
 type: application
-version: 0.4.0
-appVersion: 0.4.0
+version: 0.5.0
+appVersion: 0.5.0
 kubeVersion: ">=1.25.0-0"
 keywords:
   - etcd

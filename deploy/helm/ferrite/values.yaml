@@ -30,7 +30,8 @@ quotaBytes: 8589934592
 compactionRetention: 1h
 # A member that has lost its volume gets a new ID and copies the data of the others. If false, it waits for `etcdctl member remove`.
 autoRejoin: true
-# More flags of etcd, such as --election-timeout=2000.
+# More flags of etcd, such as --election-timeout=2000. An --initial-cluster-token must contain $(NAMESPACE), which keeps the pods of a
+# restored namespace out of this cluster.
 extraArgs: []
 # Items of `env`, `envFrom`, `volumes` and `volumeMounts` for the members.
 extraEnv: []
@@ -53,9 +54,11 @@ serviceAccount:
 rbac:
   # If false, an administrator must create the roles of templates/access.yaml.
   create: true
-  # Lets the controller run a surplus voter again that could not leave. A right to create pods reaches every secret of the namespace.
+  # Lets the controller run a surplus voter again that could not leave. A right to create pods reaches every secret and every service
+  # account of the namespace.
   createPods: false
 # Use OnDelete if you may not grant `patch` on statefulsets/status. With both, the controller replaces the pods.
+# With OnDelete, `kubectl rollout status statefulset` does not work, and a deleted pod gets a new image at once, even a broken one.
 updateStrategy: RollingUpdate
 
 # For the pods of all jobs. A sidecar that never ends keeps a job from completing, so switch a service mesh off here.
@@ -84,7 +87,7 @@ resources:
 antiAffinity: required
 # required: a pod waits rather than spreading the members unevenly. Nodes without a zone are then not used.
 zoneSpread: preferred
-# The leadership moves to a member in this zone while the cluster is healthy.
+# The leadership moves to a member in this zone once the cluster has been healthy for 15 seconds.
 leaderZone: ""
 nodeSelector: {}
 tolerations: []
@@ -94,7 +97,7 @@ podAnnotations: {}
 podLabels: {}
 priorityClass:
   name: ""
-  # Create the class. It is shared by all namespaces.
+  # Create the class. It is shared by all namespaces, and `helm uninstall` keeps it. In other releases, set only the name.
   create: false
 
 # Set an ID to null where the platform chooses it, as OpenShift does.
@@ -108,16 +111,19 @@ podSecurityContext:
     type: RuntimeDefault
 
 networkPolicy:
-  # Only members and the controller reach the peer port. The port of the metrics stays open.
+  # Only members and the controller reach the peer port. The port of the metrics, 2381, stays open.
+  # The policy has an effect only if your network plugin enforces policies.
   enabled: true
   # Who reaches the client port besides the pods of this namespace: names of namespaces, ranges such as 10.0.0.0/8, or "*" for all.
-  # If the list is empty and clients need a certificate, the port is open.
+  # If the list is empty and clients need a certificate, the port is open. A change restarts no member.
+  # The policy may see a client from outside Kubernetes under the address of a node.
   clients: []
 
 tls:
   # TLS for clients and between members, from the cluster secret, unless existingSecret or certManager is set. An upgrade cannot switch it.
   enabled: false
   # A secret with the output of `etcdctl cluster secret` in the key `secret`. By default, a job creates NAME-cluster-secret once.
+  # If the pods wait for that, read `kubectl logs -l app=NAME-secret`.
   clusterSecret: ""
   # With the cluster secret: more names and addresses in the members' certificates.
   extraNames: []
@@ -133,9 +139,13 @@ tls:
     dnsNames: []
 
 auth:
-  # After the installation, a job creates the user root and enables authentication.
+  # After the installation, the job NAME-auth creates the user root and enables authentication. Until then, clients need no login.
+  # Set this also if you have enabled authentication yourself, because the controller must log in. Run `etcdctl auth disable` before you
+  # unset it. A rollback does not delete a job that waits, so delete that job too.
   enabled: false
   # A secret with root's password in the key `password`. With the cluster secret, root needs no password.
+  # To change the password, run `etcdctl user passwd root`, update the secret, and run
+  # `kubectl rollout restart statefulset,deployment -l app.kubernetes.io/instance=RELEASE`.
   existingSecret: ""
 
 # Saves every change within ten seconds.
@@ -164,11 +174,13 @@ backup:
     limits:
       memory: 512Mi
 
-# Saves files in etcd's snapshot format to a volume, and keeps them for two weeks, or until the volume is full.
+# Saves files in etcd's snapshot format to a volume, and keeps them for two weeks, or until the volume is full. The newest one stays.
+# A job gives up after four attempts or an hour. With kube-state-metrics, the alert EtcdBackupJobFailing reports that.
 snapshots:
   enabled: false
   schedule: "15 */6 * * *"
-  # Accepts a snapshot that does not descend from the earlier ones. The log of the failed job has the value, such as 20260131T181500Z.
+  # If the cluster may have lost its data, the job fails and keeps the earlier snapshots. If the data is right after all, set this to
+  # the time in the log of the failed job, such as 20260131T181500Z.
   accept: ""
   storage:
     size: 20Gi
@@ -183,10 +195,10 @@ recovery:
   # Raise this to recover from the same pod again.
   attempt: 1
 
-# Fills the empty volumes of a new installation from a backup, once.
+# Fills the empty volumes of a new installation from a backup, once. It is ignored if a member has run, or if a claim has data.
 restore:
   enabled: false
-  # Either a bucket, or a claim with the backup.
+  # Either a bucket, or a claim with the backup. Only the job mounts that claim, on the node of a backup pod that uses it.
   place: ""
   existingClaim: ""
   # The name of a snapshot in that claim, or `latest` for the newest one of `snapshots`. The default is a continuous backup.
@@ -202,7 +214,9 @@ restore:
 
 # Objects for the Prometheus operator. Without it, the pods have the annotations prometheus.io/scrape and prometheus.io/port.
 prometheus:
+  # The members' metrics get the label job="etcd/NAMESPACE/NAME".
   podMonitor: false
+  # The alert rules of docs/prometheus/alerts.yml, for this release.
   rules: false
   # The labels by which your Prometheus selects these objects.
   labels: {}

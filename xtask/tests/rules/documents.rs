@@ -37,9 +37,52 @@ fn links_lead_to_existing_files(files: &[File]) -> Vec<String> {
     for line in lines(files, |path| path.ends_with(".md")) {
         let folder = root().join(Path::new(line.path).with_file_name(""));
         for rest in line.text.split("](").skip(1) {
-            let target = rest.split([')', '#']).next().unwrap_or_default();
-            if !target.contains("://") && !folder.join(target).exists() {
-                violations.push(line.violation(target));
+            let link = rest.split(')').next().unwrap_or_default();
+            let (target, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let page = match target {
+                "" => root().join(line.path),
+                _ => folder.join(target),
+            };
+            let is_found = page.exists() && (anchor.is_empty() || has_heading(&page, anchor));
+            if !target.contains("://") && !is_found {
+                violations.push(line.violation(link));
+            }
+        }
+    }
+    violations
+}
+
+/// Whether a page has a heading with this anchor, as GitHub makes it.
+fn has_heading(page: &Path, anchor: &str) -> bool {
+    let text = std::fs::read_to_string(page).unwrap_or_default();
+    let headings = text.lines().filter(|line| line.starts_with('#'));
+    let mut anchors = headings.map(|line| {
+        let words = line.trim_start_matches(['#', ' ']).to_lowercase();
+        words
+            .replace(' ', "-")
+            .replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")
+    });
+    anchors.any(|it| it == anchor)
+}
+
+test_rule!(
+    links_lead_to_existing_files,
+    ["docs/new.md" => "[a](README.md#run), [c](https://etcd.io), [d](missing.md)"] is "missing.md",
+    ["docs/new.md" => "[a](README.md#run), [b](README.md#walk)"] is "#walk",
+);
+
+/// Messages, alerts and comments send their readers to pages of the manual.
+fn named_pages_exist(files: &[File]) -> Vec<String> {
+    const FOLDERS: [&str; 5] = ["start/", "run/", "recover/", "reference/", "contribute/"];
+    let is_source = |path: &str| !path.ends_with(".md") && !path.starts_with("xtask/");
+    let mut violations = Vec::new();
+    for line in lines(files, is_source).filter(|line| line.text.contains(".md")) {
+        let words = (line.text).split(|c: char| !c.is_alphanumeric() && !"-_/.".contains(c));
+        for word in words.map(|it| it.trim_end_matches('.')) {
+            let page = word.rsplit("docs/").next().unwrap_or(word);
+            let is_page = page.ends_with(".md") && FOLDERS.iter().any(|it| page.starts_with(it));
+            if is_page && !root().join("docs").join(page).exists() {
+                violations.push(line.violation(page));
             }
         }
     }
@@ -47,8 +90,8 @@ fn links_lead_to_existing_files(files: &[File]) -> Vec<String> {
 }
 
 test_rule!(
-    links_lead_to_existing_files,
-    ["docs/new.md" => "[a](../README.md#run), [b](#top), [c](https://etcd.io), [d](missing.md)"] is "missing.md",
+    named_pages_exist,
+    ["crates/a/src/lib.rs" => "\"see docs/run/tls.md, or docs/run/gone.md.\""] is "run/gone.md",
 );
 
 /// The quotes in the second column of the table of waits.

@@ -3,6 +3,9 @@
 //! Both send the same FIN. The first waits for its response, and the call of the second must end. They differ only
 //! when they receive bytes: a closed socket answers with a reset. So bytes that the response has anyway are sent early:
 //! the beginning of its status line, or leading zeros of the next chunk's size.
+//!
+//! Only TCP keepalive notices a client that leaves after these bytes. A stream over HTTP/1.0 has no such bytes, so its next message
+//! or TCP keepalive notices that the client has left.
 
 use std::io::{self, IoSlice};
 use std::os::fd::AsFd;

@@ -3,6 +3,10 @@
 //! A crash affects only what was written after the last sync. The first record after each sync has a mark. If a marked record follows,
 //! the log does not end there, and cutting it would lose acknowledged entries. A mark names its own position, so a copy of a log
 //! in a client's value has none.
+//!
+//! Only a value that was forged for its exact position can make a power failure during its write look like damage. Damage that no mark
+//! follows still looks like a crash, as in etcd. A start then notices the loss if the database has the entries, and a leader if it has
+//! counted them.
 
 use std::io;
 

@@ -36,7 +36,8 @@ impl LeaseService {
         }
     }
 
-    /// A revocation deletes the keys of the lease, so they must all be in the namespace.
+    /// A revocation deletes the keys of the lease, so they must all be in the namespace. The check is a separate call: it misses a key
+    /// that is attached before the revocation is applied. With authentication, it needs the permission to read the lease's keys.
     async fn check_revocation(&self, caller: &Caller, id: i64) -> Result<(), Status> {
         if self.namespace.is_empty() {
             return Ok(());

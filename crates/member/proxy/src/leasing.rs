@@ -7,6 +7,16 @@
 //! All proxies with the same prefix follow this protocol, including etcd's. Writes that bypass the proxies are not
 //! noticed.
 //!
+//! etcd's proxy has defects that this one must not copy:
+//!
+//! - A deletion of a range without an end does not revoke the keys in it.
+//! - A comparison with the value of a missing key succeeds.
+//! - It does not notice the end of a lease that a client has attached to an owned key.
+//! - It answers reads for a moment after its ownership has expired.
+//! - Concurrent reads during an acquisition can leave an outdated value.
+//! - It refuses transactions with more than 64 writes, and with authentication its writes wait for ever.
+//! - It repeats a write whose response was lost.
+//!
 //! Requests with an auth token are answered by members, because only they can check permissions. `table` decides,
 //! `local` computes responses, and `maintenance` keeps the ownership valid. This module handles the calls.
 

@@ -1,7 +1,7 @@
 //! A namespace: clients see only the keys under a prefix, without the prefix.
 //!
 //! The prefix is added to the keys in requests and removed from those in responses. Keys outside the namespace are
-//! neither requested nor returned.
+//! neither requested nor returned. Revisions, leases, compactions and alarms remain those of the whole cluster.
 
 use std::sync::Arc;
 

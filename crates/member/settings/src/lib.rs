@@ -57,7 +57,8 @@ const METRICS: [&str; 2] = ["basic", METRICS_EXTENSIVE];
 pub const METRICS_EXTENSIVE: &str = "extensive";
 /// Default database quota in bytes; the same as in etcd.
 const QUOTA_DEFAULT_BYTES: u64 = 2 << 30;
-/// Size in bytes of the largest database in BENCHMARKS.md. A higher quota is logged as a warning, as in etcd above 8 GiB.
+/// Size in bytes of the largest database that was tested, with `ferrite-bench large --pods=1800000 --events=9000000`. A higher quota
+/// is logged as a warning, as in etcd above 8 GiB.
 const QUOTA_ADVISED_BYTES: u64 = 20 << 30;
 /// Minimum read and write timeout of connections between members.
 pub const PEER_TIMEOUT_MIN: Duration = Duration::from_secs(5);

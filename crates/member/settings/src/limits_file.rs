@@ -1,4 +1,4 @@
-//! `--limits-file`: reads the rules. `docs/run/client-limits.md` describes the format.
+//! `--limits-file`: reads the rules. `docs/run/overload.md` describes the format.
 //!
 //! Unlike in `--config-file`, an unknown key is a mistake, every message has a line, and names stay text: the user
 //! `007` is not the number 7. So this module reads the events of the YAML parser, and not the tree of [`super::yaml`].

@@ -2,6 +2,8 @@
 //!
 //! A damaged page is left to the repair. A damaged log segment is replaced here: the running member has its entries in
 //! memory, so it needs only a snapshot after that segment.
+//!
+//! The reads do not bypass the system's cache. Of a cached page, they check the copy that clients would get.
 
 use std::time::{Instant, SystemTime};
 

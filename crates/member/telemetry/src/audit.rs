@@ -1,4 +1,4 @@
-//! The audit log: a JSON line for each change, login and refusal. `docs/run/audit-log.md` describes the lines.
+//! The audit log: a JSON line for each change, login and refusal. `docs/run/monitor.md` describes the lines.
 //!
 //! The member that receives a request logs it. Each member logs the changes of the membership that it applies, so that none is
 //! missed, whichever member or port it has come from. Lines pass through a queue of the ordinary log's kind, so that a slow

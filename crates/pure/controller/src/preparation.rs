@@ -55,7 +55,7 @@ pub fn decide(
         }
         (None, Volume::Used(Some(id))) if record.is_confirmed && Some(id) != record.cluster_id => {
             Preparation::Wait(
-                "this volume holds another cluster than the release runs, and may have the only copy of its writes. If this pod was the survivor of a recovery, it may be the newer one. Choose one of them, as \"The record\" in docs/recover/kubernetes-recovery.md describes",
+                "this volume holds another cluster than the release runs, and may have the only copy of its writes. If this pod was the survivor of a recovery, it may be the newer one. Choose one of them, as \"The record\" in docs/recover/kubernetes.md describes",
             )
         }
         (None, Volume::Empty) if restores && ordinal == 0 && record.cluster_id.is_none() => {

@@ -6,7 +6,26 @@
 #[cfg(feature = "on")]
 mod terms;
 
-/// The names of all failpoints. `docs/contribute/failpoints.md` describes what each of them stops.
+/// The names of all failpoints. `docs/contribute/testing.md` says how to set one.
+///
+/// The log and the database file are written on separate threads, so a point there holds up less than in etcd. A witness has no points.
+/// A defragmentation passes each of its points once. `return` makes only those with a star fail.
+///
+/// | held up | points |
+/// |---|---|
+/// | messages to other members | `raftBeforeLeaderSend`, `raftBeforeFollowerSend`, `raftDropHeartbeat`* (the leader sends no heartbeats) |
+/// | the log, and so acknowledgements | `raftBeforeSave`, `walBeforeSync`, `walAfterSync`, `raftAfterSave`, `raftBeforeAdvance` |
+/// | a snapshot from the leader | `raft…SaveSnap`, `raftBeforeWALSaveSnaphot`, `raft…ApplySnap`, `apply…OpenSnapshot` |
+/// | the release of old log | `raftBeforeWALSaveSnaphot`, `raftAfterWALRelease` |
+/// | answers to writes, linearizable reads | `beforeApplyOneEntryNormal`, `beforeApplyOneConfChange`, `commit…PreCommitHook` |
+/// | the database file; clients only when the buffer is full | `…StartDBTxn`, `…WritebackBuf`, `beforeCommit`, `afterCommit` |
+/// | defragmentation, and the database file | `defragOpenFileError`*, `defragBeforeCopy`, `defragdbFail`*, `defragBeforeRename` |
+/// | compaction, and answers to writes | `compact…` |
+/// | the start, before clients are served | `beforePublishing` |
+/// | one call | `beforeSendWatchResponse`, `beforeCheckpointInLeaseRenew`, `beforeLookupWhenLeaseTimeToLive` |
+/// | one call that transfers the leadership | `afterIsMemberExist` |
+/// | one lease call that another member forwards | `beforeServeHTTPLeaseRenew`, `beforeLookupWhenForwardLeaseTimeToLive` |
+/// | all calls on the same connection thread | `beforeRangeStreamChunk` |
 pub const NAMES: &[&str] = &[
     "afterCommit",
     "afterIsMemberExist",

@@ -201,7 +201,7 @@ impl Verdict {
                     "the data of this member differs from that of {}, and no majority decides which is right",
                     names(ids)
                 ),
-                "Start the other members. If all run, replace the member with the wrong data; see docs/recover/disaster-recovery.md",
+                "Start the other members. If all run, replace the member with the wrong data; see docs/recover/README.md",
             ),
         };
         Some(Wait {

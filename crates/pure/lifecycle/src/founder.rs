@@ -14,7 +14,8 @@
 //! 3. Each lost vote was for a term up to the floor, so the founder votes only in later ones, and follows no earlier leader.
 //! 4. Each entry that it has helped to commit is in the newest log, so it votes for no older log until it has that log itself.
 //!
-//! A voter of etcd states neither term nor log, and sets no floor.
+//! A voter of etcd states neither term nor log, and sets no floor. It tells only whether it remembers the founder, and etcd 3.5.1 can
+//! forget one if it is killed before its next write.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -194,47 +194,47 @@ impl Reason {
                 "Start the other members, and let them reach this one: they may need it to learn of the removal. If this member was removed on purpose, stop it when the others accept writes"
             }
             Reason::FewVoters(..) => {
-                "Start the other members with their data at their listed addresses. If they cannot return, run etcdutl recover on one machine; see docs/recover/disaster-recovery.md"
+                "Start the other members with their data at their listed addresses. If they cannot return, run etcdutl recover on one machine; see docs/recover/README.md"
             }
             Reason::Clone(_) => {
-                "Stop this process. Do not remove its ID from the cluster, because that is the ID of the real member. If this is the real member, stop the other process, and restart this one; see docs/recover/copies.md"
+                "Stop this process. Do not remove its ID from the cluster, because that is the ID of the real member. If this is the real member, stop the other process, and restart this one; see docs/recover/disks-and-copies.md"
             }
             Reason::Unlisted(..) => {
-                "Start the other members at their listed addresses, or this one at its own. If that cannot give a quorum, or this is a drill, run etcdutl recover on one machine; see docs/recover/disaster-recovery.md"
+                "Start the other members at their listed addresses, or this one at its own. If that cannot give a quorum, or this is a drill, run etcdutl recover on one machine; see docs/recover/README.md"
             }
             Reason::Relisted(_) => {
                 "Restart this member at the listed URLs, or run etcdctl member update again. At other URLs, it starts as a newcomer"
             }
             Reason::Recovering => {
-                "Let etcdutl recover finish, or run it again; see docs/recover/disaster-recovery.md"
+                "Let etcdutl recover finish, or run it again; see docs/recover/README.md"
             }
             Reason::Unvouched(_) | Reason::BelowFloor => {
-                "Start the other members. If this member has never run before, run etcdutl trust with its data directory; see docs/recover/copies.md"
+                "Start the other members. If this member has never run before, run etcdutl trust with its data directory; see docs/recover/disks-and-copies.md"
             }
             Reason::Replaced(_) => {
-                "Stop this member, move its data directory away, and start it again. To keep this cluster instead, run etcdutl trust with the data directory of this member; see docs/recover/copies.md"
+                "Stop this member, move its data directory away, and start it again. To keep this cluster instead, run etcdutl trust with the data directory of this member; see docs/recover/disks-and-copies.md"
             }
             Reason::Recovered(_) => {
                 "This member goes on. After a rehearsal, stop the recovered cluster. After a real recovery, stop the members of this one, and start them empty"
             }
             Reason::Outgrown(_) => {
-                "Mount the current volume of this member. If that is lost, run etcdutl trust with the data directory of this member and that URL, which gives this data up. To keep this data instead, stop this member and run etcdutl recover; see docs/recover/copies.md"
+                "Mount the current volume of this member. If that is lost, run etcdutl trust with the data directory of this member and that URL, which gives this data up. To keep this data instead, stop this member and run etcdutl recover; see docs/recover/disks-and-copies.md"
             }
             Reason::Restored(_) => {
-                "Start that member. If its volume is lost, start it with an empty one, or run etcdutl trust with the data directory of this member; see docs/recover/kubernetes-copies.md"
+                "Start that member. If its volume is lost, start it with an empty one, or run etcdutl trust with the data directory of this member; see docs/recover/kubernetes.md"
             }
             Reason::Stranger(_) => {
                 "If the address is outdated, take it out of --join. Otherwise stop the members whose data is to be given up, and start them empty"
             }
             Reason::Unstored(_) => "Check the disk of this member",
             Reason::FewRestored => {
-                "Restore the other members from the same snapshot, and start them. If this member was salvaged instead, stop it and run etcdutl recover; see docs/recover/disaster-recovery.md"
+                "Restore the other members from the same snapshot, and start them. If this member was salvaged instead, stop it and run etcdutl recover; see docs/recover/README.md"
             }
             Reason::OtherHistories(..) => {
-                "During a restore, restore the remaining members. Otherwise choose the data to keep, and replace the other members; see docs/recover/disaster-recovery.md"
+                "During a restore, restore the remaining members. Otherwise choose the data to keep, and replace the other members; see docs/recover/README.md"
             }
             Reason::OtherVolume => {
-                "Mount both volumes of this member. If you have put matching log files back, delete the file history in --wal-dir. If a volume is lost, replace the member; see docs/recover/disaster-recovery.md"
+                "Mount both volumes of this member. If you have put matching log files back, delete the file history in --wal-dir. If a volume is lost, replace the member; see docs/recover/README.md"
             }
             Reason::Rejoin(..) => {
                 "The rejoin continues by itself when all members run. To give the member up, stop it, and then remove its entries with etcdctl member remove"
@@ -252,10 +252,10 @@ impl Reason {
                 "Start the other member with data. If that is lost for good, etcdutl recover gives those entries up; see docs/start/two-sites.md"
             }
             Reason::DiskBypassed(_) | Reason::BehindDisk(_) => {
-                "Stop no other member. Repair the disk, or replace this member; see docs/run/slow-disks.md"
+                "Stop no other member. Repair the disk, or replace this member; see docs/run/overload.md"
             }
             Reason::LowSpace | Reason::FullDisk(_) => {
-                "Free space on the disks of --data-dir and --wal-dir, or enlarge them. The member then goes on by itself; see docs/run/full-disk.md"
+                "Free space on the disks of --data-dir and --wal-dir, or enlarge them. The member then goes on by itself; see docs/recover/README.md"
             }
             Reason::SameName(..) => "Give each member a --name of its own",
             Reason::OtherSize(..) => "Give all members the same --cluster-size",

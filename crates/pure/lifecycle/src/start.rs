@@ -109,16 +109,16 @@ impl Obstacle {
     pub fn way_out(&self) -> &'static str {
         match self {
             Obstacle::NoQuorum => {
-                "Start the other members. If this member was just added and has never run, start it once without --auto-rejoin. Otherwise see docs/recover/disaster-recovery.md"
+                "Start the other members. If this member was just added and has never run, start it once without --auto-rejoin. Otherwise see docs/recover/README.md"
             }
             Obstacle::Unanswered(_) | Obstacle::NoData => {
-                "Mount the volumes and start the other members. If their data is lost, see docs/recover/disaster-recovery.md"
+                "Mount the volumes and start the other members. If their data is lost, see docs/recover/README.md"
             }
             Obstacle::Restored(_) => {
                 "Restore this member from the same snapshot, or start it with --initial-cluster-state=existing"
             }
             Obstacle::TwoHistories(..) => {
-                "Stop the members whose data is to be given up; see docs/recover/disaster-recovery.md"
+                "Stop the members whose data is to be given up; see docs/recover/README.md"
             }
             Obstacle::OtherDirectory(_) => {
                 "Check --data-dir. To give this data up, move the directory away"
@@ -139,7 +139,7 @@ impl Obstacle {
                 "Remove that witness first, or start this member without the word witness"
             }
             Obstacle::LostLog(_) => {
-                "Mount the volume of this member. If its data is lost, run etcdctl member remove with that ID, and this member joins. If the quorum is lost too, see docs/recover/disaster-recovery.md"
+                "Mount the volume of this member. If its data is lost, run etcdctl member remove with that ID, and this member joins. If the quorum is lost too, see docs/recover/README.md"
             }
             Obstacle::Closed(_) => {
                 "Restart the members of the cluster with --join, one at a time. If this member has a new address, run etcdctl member update instead"
@@ -149,7 +149,7 @@ impl Obstacle {
             }
             Obstacle::Left(_) => "Stop this member, or run that command at the cluster",
             Obstacle::Refused(_) => {
-                "Unless the reason asks for something, a leader with a healthy quorum of the others continues by itself. If the quorum is lost, see docs/recover/disaster-recovery.md"
+                "Unless the reason asks for something, a leader with a healthy quorum of the others continues by itself. If the quorum is lost, see docs/recover/README.md"
             }
         }
     }
@@ -165,7 +165,7 @@ impl Obstacle {
         };
         let way_out = match self {
             Obstacle::NoData if joins => {
-                "Start the other members, and check that --join leads to them. If another cluster lists this address, remove it there. If the data is lost, see docs/recover/disaster-recovery.md"
+                "Start the other members, and check that --join leads to them. If another cluster lists this address, remove it there. If the data is lost, see docs/recover/README.md"
             }
             Obstacle::NoQuorum if joins => Obstacle::NoData.way_out(),
             _ => self.way_out(),

@@ -309,6 +309,8 @@ impl<S: Storage> RawNode<S> {
 
     /// Commits the changes of the membership up to an entry that another member has applied, if the log holds that entry.
     /// A leader commits only by its own count.
+    ///
+    /// That is safe because a commit holds in every later term, and because the term of the entry is compared.
     pub fn learn_commit(&mut self, (term, index): (Term, LogIndex)) {
         self.raft.learn_commit((term, index));
     }

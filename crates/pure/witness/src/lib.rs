@@ -14,6 +14,15 @@
 //!    after a power failure. It refuses another member only for an entry that a quorum has stored, even if the leader never learns that.
 //! 4. **It never helps to commit the removal of the leader**, which may have the only copy. While that removal waits, it helps with
 //!    no other entry either. If another member then asks for its vote, it drops the leader's messages for a while.
+//! 5. **Until a leader of Ferrite has applied another change of the voters, it helps only with entries that the new voters could commit
+//!    too.** Otherwise a broken link could leave the leader's site too small for the new quorum, and the other site without its vote.
+//!    If there are no such entries, the change is *held*, and the witness elects a member of the other site as in 4.
+//!
+//! In three cases a link that fails during a change leaves the witness with entries that the other site lacks. Writes then wait:
+//!
+//! - The leader runs etcd, which does not consider the new voters.
+//! - Writes had one copy when the change reached the log.
+//! - The change adds a voter, which can start only after it, and that voter does not run at the leader's site.
 
 mod follower;
 mod gate;

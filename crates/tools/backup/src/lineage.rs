@@ -3,6 +3,9 @@
 //!
 //! A run cannot read an encrypted backup, and the cluster may have compacted the earlier state. So a [`Lineage`] describes that
 //! state by its revision and by samples of its keys. It is stored in plain text, and must never reveal a value.
+//!
+//! A cluster that deletes most of its keys and compacts its history between two snapshots looks like one that has started empty, and
+//! needs an acceptance. So does a cluster that mostly holds a queue, unless the keys of the queue have leases.
 
 use std::fs::File;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! `trust`: ends the wait of a member that cannot tell whether its data is the right one. See `docs/recover/copies.md`.
+//! `trust`: ends the wait of a member that cannot tell whether its data is the right one. See `docs/recover/disks-and-copies.md`.
 
 use std::path::Path;
 use std::time::Duration;

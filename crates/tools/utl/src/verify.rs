@@ -62,7 +62,7 @@ impl Verification {
             false => Err(Failure::new(
                 ERROR,
                 format!(
-                    "{} is damaged; see docs/recover/disaster-recovery.md",
+                    "{} is damaged; see docs/recover/README.md",
                     self.path.display()
                 ),
             )),
@@ -80,7 +80,7 @@ impl Verification {
                 Some(_) => {
                     "The member cannot start until this command has succeeded: run it again."
                 }
-                None => "The old files are kept; see docs/recover/salvage.md.",
+                None => "The old files are kept; see docs/recover/damage.md.",
             };
             Failure {
                 hint: Some(hint.to_owned()),

@@ -40,7 +40,7 @@ spec:
               [ -s "$file" ] || echo "${INSTALLED_IN:-$NAMESPACE}" >"$file"
               read -r owner <"$file"
               [ "$owner" != "$NAMESPACE" ] || exit 0
-              echo "backup.place belongs to the namespace $owner. Set another place; see docs/recover/kubernetes-copies.md"
+              echo "backup.place belongs to the namespace $owner. Set another place; see docs/recover/kubernetes.md"
               exit 1
           env:
             {{- include "ferrite.identityVariables" $ | nindent 12 }}

@@ -1,4 +1,4 @@
-//! The targets of `ferrite-fuzz` under libFuzzer, which selects inputs by the code that they reach. `docs/contribute/proof.md`
+//! The targets of `ferrite-fuzz` under libFuzzer, which selects inputs by the code that they reach. `docs/contribute/testing.md`
 //! has the command.
 
 /// Runs one input. A panic is a failure.

@@ -5,6 +5,10 @@
 //! of the members, which stands for kills and partitions. `FERRITE_MODEL_FAULTS` sets the number of faults.
 //! [`founders`] has the first start with static flags, and [`witness`] two machines. The models of members with `--join` are [`bootstrap`],
 //! [`admission`], [`places`], [`recoveries`], [`survivors`] and [`replacement`].
+//!
+//! From each state with a sound quorum, a whole cluster must be reachable. The models leave out the assumptions of `docs/promises.md`,
+//! two wiped founders, a founder beside etcd, and a leader that loses entries which it has not synced. They get their answers without the
+//! search of `--join`.
 #![allow(clippy::print_stdout)] // the number of states shows what a run has covered
 
 mod admission;

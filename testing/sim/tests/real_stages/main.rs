@@ -3,6 +3,10 @@
 //! A model is a small cluster, whose first member leads, and a few events. [`search`] tries the events in every order and at
 //! every member, with every choice of a few delays. [`checks`] sees each step, and [`healing`] each state without a delay.
 //! `FERRITE_MODEL_FAULTS` sets the number of delays.
+//!
+//! The models ask only leaders for changes of the membership. They leave out torn writes, the comparison of disks, and clocks, which the
+//! simulator has. The check for a whole cluster stops a removed member after two heartbeats of the leader. A real member runs until half
+//! of the voters have confirmed its removal; the simulator runs that decision.
 #![allow(clippy::print_stdout)] // the number of states shows what a run has covered
 
 mod checks;

@@ -310,7 +310,7 @@ impl Run {
             anomalies
                 .push(Class::Diverged.with(format!("{machine} has logged that its data differs")));
         }
-        // A deposed leader of etcd can revoke a lease that its successor has renewed: KB-18 in docs/contribute/known-bugs.md.
+        // A deposed leader of etcd can revoke a lease that its successor has renewed: KB-18 in xtask/tests/known-bugs.md.
         if !machines.iter().any(|it| it.member.is_etcd()) {
             anomalies.extend(checker::check_leases(
                 &records.tenures,

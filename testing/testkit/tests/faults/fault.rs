@@ -2,6 +2,9 @@
 //!
 //! A function only begins its fault. The driver lets it last, may add other faults, and ends all with [`Cluster::repair`]. So a
 //! function must expect machines without power and a cluster without a leader, or call [`Cluster::recover`] first.
+//!
+//! A function returns `Ok(false)` if the driver should try again later. A fault with a goal of its own can wait for it with
+//! `Cluster::wait_for`, read the times of all calls in `Cluster::recorder`, and return an anomaly.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};

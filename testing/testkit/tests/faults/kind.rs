@@ -26,7 +26,7 @@ impl Member {
             "witness" => ServerKind::Witness,
             "etcd-3.6" => ServerKind::Etcd36,
             "etcd-3.7" => ServerKind::Etcd,
-            other => panic!("{other:?} is no program: see docs/contribute/proof.md"),
+            other => panic!("{other:?} is no program: see docs/contribute/testing.md"),
         };
         let priority = priority.map(|it| it.parse().expect("a priority is a number"));
         Self { program, priority }

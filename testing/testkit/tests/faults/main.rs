@@ -1,6 +1,6 @@
 //! Every kind of cluster under real faults: real processes, TCP and file systems, with bad links, bad drives and power failures.
 //!
-//! `docs/contribute/proof.md` says how to run one kind, repeat a seed and add a fault.
+//! `docs/contribute/testing.md` says how to run one kind, repeat a seed and add a fault.
 
 mod api_server;
 mod bystanders;

@@ -94,7 +94,7 @@ fn wait(what: &str, mut holds: impl FnMut() -> bool) {
 
 /// Returns the page's first block of code in a language.
 fn block(language: &str) -> String {
-    let page = fs::read_to_string(xtask::root().join("docs/start/postgresql.md")).expect("a page");
+    let page = fs::read_to_string(xtask::root().join("docs/start/patroni.md")).expect("a page");
     let start = format!("{language}\n");
     let block = page.split("```").find_map(|part| part.strip_prefix(&start));
     block.expect("the page has the block").to_owned()

@@ -25,10 +25,14 @@ const LIMIT: Duration = Duration::from_secs(150);
 const END: &str = "@end of block@";
 const FAILED: &str = "@failed@";
 
+const SET_UP: &str = "start/cluster.md";
+const MEMBERS: &str = "run/members.md";
+const RECOVERY: &str = "recover/README.md";
+
 /// A block of commands.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Block {
-    /// The heading above the block.
+    /// The heading of the second or third level above the block.
     section: String,
     line: usize,
     commands: String,
@@ -38,13 +42,20 @@ struct Block {
     fails: bool,
 }
 
+impl Block {
+    /// Whether the block is only for members without `--join`.
+    fn has_static_flags(&self) -> bool {
+        self.section.to_lowercase().ends_with("with static flags")
+    }
+}
+
 /// The blocks of a guide, in order.
 fn blocks(guide: &str) -> Vec<Block> {
     let mut found: Vec<Block> = Vec::new();
     let mut section = String::new();
     let mut lines = guide.lines().enumerate();
     while let Some((number, line)) = lines.next() {
-        if let Some(headline) = line.strip_prefix("## ") {
+        if let Some(headline) = line.strip_prefix("## ").or(line.strip_prefix("### ")) {
             headline.clone_into(&mut section);
         }
         let (kind, end) = match line.strip_prefix("```") {
@@ -428,6 +439,13 @@ fn guide(name: &str) -> Vec<Block> {
     found
 }
 
+/// The blocks of a guide for members with `--join`.
+fn with_join(name: &str) -> Vec<Block> {
+    let mut found = guide(name);
+    found.retain(|block| !block.has_static_flags());
+    found
+}
+
 /// Panics unless the programs that the guides need are installed.
 fn require_tools() {
     for (program, word) in [("bash", "--version"), ("curl", "--version")] {
@@ -447,7 +465,7 @@ fn require_tools() {
 fn the_commands_of_the_operations_guide_work() {
     require_tools();
     let mut desk = Desk::new();
-    for block in guide("start/operations.md") {
+    for block in [with_join(SET_UP), with_join(MEMBERS)].concat() {
         desk.follow(&block);
     }
     for copy in ["desk", "machines/m4/etc/etcd"] {
@@ -459,7 +477,7 @@ fn the_commands_of_the_operations_guide_work() {
 
 #[test]
 fn the_example_in_the_package_has_the_settings_of_the_guide() {
-    let blocks = guide("start/operations.md");
+    let blocks = with_join(SET_UP);
     let in_guide: Vec<String> = (blocks.iter().flat_map(|block| block.commands.lines()))
         .filter(|line| line.starts_with("ETCD_"))
         .map(|line| format!("#{}", line.replace("$1", "1")))
@@ -474,23 +492,23 @@ fn the_example_in_the_package_has_the_settings_of_the_guide() {
 fn the_commands_for_static_flags_work() {
     require_tools();
     let mut desk = Desk::new();
-    let before = guide("start/operations.md")
-        .into_iter()
-        .take_while(|block| !block.section.starts_with("4."));
-    before
-        .chain(guide("start/static-flags.md"))
-        .for_each(|block| desk.follow(&block));
+    // These sections are for both kinds of members.
+    let shared = ["1.", "2.", "3.", "Replace a member"];
+    let mut blocks = [guide(SET_UP), guide(MEMBERS)].concat();
+    blocks.retain(|block| {
+        block.has_static_flags() || shared.iter().any(|it| block.section.starts_with(it))
+    });
+    assert!(blocks.iter().any(Block::has_static_flags));
+    for block in blocks {
+        desk.follow(&block);
+    }
 }
 
 #[test]
 fn no_section_of_these_guides_has_commands_that_are_not_run() {
     let bad = "```sh\n    run\n```\n\n    indented\n\n```bash\nother\n```\n";
     assert_eq!(untyped(bad), ["    indented", "```bash", "```"]);
-    for name in [
-        "start/operations.md",
-        "start/static-flags.md",
-        "recover/disaster-recovery.md",
-    ] {
+    for name in [SET_UP, MEMBERS, RECOVERY] {
         let text = std::fs::read_to_string(xtask::root().join("docs").join(name)).expect("a guide");
         assert_eq!(
             untyped(&text),
@@ -500,25 +518,21 @@ fn no_section_of_these_guides_has_commands_that_are_not_run() {
     }
 }
 
-/// Runs every section in order, on the cluster of the other guide.
+/// Runs every section in order, on the cluster of the set-up guide.
 #[test]
 #[ignore = "needs curl"]
 fn the_commands_of_the_disaster_recovery_guide_work() {
     require_tools();
     let mut desk = Desk::new();
-    let before = guide("start/operations.md");
-    for block in before
-        .iter()
-        .take_while(|block| !block.section.starts_with("8."))
-    {
-        desk.follow(block);
+    for block in with_join(SET_UP) {
+        desk.follow(&block);
     }
     // A reader in an emergency has nothing of the shell that set the cluster up.
     desk.follow(&Block {
         commands: "rm env.sh; unset -f $(compgen -A function); unset ETCDCTL_{ENDPOINTS,CLUSTER_SECRET_FILE}\n".to_owned(),
         ..Block::default()
     });
-    for block in guide("recover/disaster-recovery.md") {
+    for block in guide(RECOVERY) {
         desk.follow(&block);
     }
 }
@@ -543,14 +557,14 @@ fn the_commands_of_the_upgrade_guide_work() {
         commands: include_str!("machines/etcd-cluster").to_owned(),
         ..Block::default()
     });
-    for block in guide("start/takeover.md") {
+    for block in guide("start/from-etcd.md") {
         desk.follow(&block);
     }
 }
 
 #[test]
 fn command_blocks_and_expected_output_are_parsed_from_a_guide() {
-    let text = "## One\n\n```sh retry\necho a\n```\n\nwords\n\n```text\na…\n```\n## Two\n<!-- test\nhidden\n-->\n\n    not typed\n";
+    let text = "## One\n\n```sh retry\necho a\n```\n\nwords\n\n```text\na…\n```\n### Two\n<!-- test\nhidden\n-->\n\n    not typed\n";
     let found = blocks(text);
     assert_eq!(found.len(), 2);
     assert_eq!(found[0].printed.as_deref(), Some("a…\n"));

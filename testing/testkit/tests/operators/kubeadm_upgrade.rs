@@ -1,4 +1,4 @@
-//! Follows `docs/start/kubeadm.md` on a running control plane of kubeadm.
+//! Follows `docs/start/from-etcd.md` on a running control plane of kubeadm.
 
 use ferrite_testkit::{ServerKind, run};
 use serde_json::json;
@@ -55,7 +55,7 @@ fn a_control_plane_changes_from_etcd_to_ferrite_and_keeps_it() {
     let version = version_of(ServerKind::Ferrite);
     let etcd_version = version.split_whitespace().nth(2).expect("etcd's version");
     let guide =
-        std::fs::read_to_string(xtask::root().join("docs/start/kubeadm.md")).expect("the guide");
+        std::fs::read_to_string(xtask::root().join("docs/start/from-etcd.md")).expect("the guide");
     let released_tag = kubeadm_tag(etcd_version, env!("CARGO_PKG_VERSION"));
     for text in [UPGRADE_NODE, VERSION, HOLD, &released_tag] {
         assert!(guide.contains(text), "the guide lacks {text}");

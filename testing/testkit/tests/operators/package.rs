@@ -91,7 +91,7 @@ fn the_debian_package_is_complete_and_reproducible() {
         "usr/share/doc/ferrite-etcd/copyright",
         "usr/share/doc/ferrite-etcd/changelog.Debian.gz",
         "usr/share/doc/ferrite-etcd/third-party.txt.gz",
-        "usr/share/doc/ferrite-etcd/docs/start/takeover.md",
+        "usr/share/doc/ferrite-etcd/docs/start/from-etcd.md",
         "usr/share/zsh/vendor-completions/_etcdctl",
     ] {
         assert_eq!(rights(path), "-rw-r--r--", "{path}");

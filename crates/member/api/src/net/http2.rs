@@ -1,4 +1,7 @@
 //! Limits for one HTTP/2 connection. `docs/reference/limits.md` compares each of them with etcd's.
+//!
+//! The HTTP/2 library also closes a connection after 100 empty DATA frames that end no request. gRPC clients send none.
+//! Unlike etcd, the server goes on reading from a client that does not read: two sides that both stop could wait for each other.
 
 use hyper::server::conn::http2;
 use hyper_util::rt::TokioTimer;

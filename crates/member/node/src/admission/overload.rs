@@ -2,6 +2,9 @@
 //!
 //! A long queue is no overload: a burst ends, and a client with a fixed number of calls limits itself. A connection is overloaded
 //! when it keeps sending more than is applied. Its queue is then cut, but only for the writes of which it has reached half the timeout.
+//!
+//! A connection that gets less than one write in two seconds may never count as overloaded. Its writes then time out, as in etcd.
+//! A timeout counts from when the member reads the call, because the time in the client and the network is unknown.
 
 use std::time::{Duration, Instant};
 

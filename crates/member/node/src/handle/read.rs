@@ -1,4 +1,11 @@
 //! Waits until this member has applied what a read must see.
+//!
+//! The only voter reads at its commit index, outside the raft stage. It does so only after a commit in its term, and it publishes that
+//! index before any entry is applied.
+//!
+//! A leader can be behind its followers. It first applies what is committed for a snapshot and for a membership change. It first applies
+//! changes of rights for an administrator's call, a new watcher, a grant and a revocation. Other checks of rights use its applied state,
+//! as on any follower.
 
 use std::time::Duration;
 

@@ -1,6 +1,8 @@
 //! Sends the renewals of all clients of a follower to the leader in few requests, and answers such requests.
 //!
 //! `docs/reference/formats/peer.md` has the format.
+//!
+//! Renewals are answered in their order. A renewal that arrives late only extends a lease.
 
 use std::collections::VecDeque;
 use std::pin::pin;

@@ -1,4 +1,8 @@
 //! What a member tells others with each request, and how it checks their requests. Members with data and witnesses share it.
+//!
+//! etcd sends no introduction. So a member that has bootstrapped and has had no leader drops the messages of a member of etcd until it
+//! has asked for that member's list of members. To raft, those messages are lost. If any such list shows that the receiver has run
+//! before, the receiver has lost its log, and handles no further message.
 
 use std::sync::Arc;
 

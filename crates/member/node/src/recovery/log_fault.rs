@@ -44,7 +44,7 @@ pub fn explain(fault: &RaftError, member_id: MemberId, data_dir: &Path) -> Strin
         RaftError::CommitOutOfRange { commit, last_index } => format!(
             "the log of this member ends at index {last_index}, and it has acknowledged entries up to {commit}: \
              its data directory {dir} went back to an older copy or lost a part, and it must not vote again. \
-             If this machine was cloned, or is a clone, follow docs/recover/copies.md instead of the next step. \
+             If this machine was cloned, or is a clone, follow docs/recover/disks-and-copies.md instead of the next step. \
              Replace the member: etcdctl member remove {member_id:x}, move the data directory aside, \
              etcdctl member add, start it with --initial-cluster-state=existing. {after_restore}"
         ),
@@ -53,7 +53,7 @@ pub fn explain(fault: &RaftError, member_id: MemberId, data_dir: &Path) -> Strin
              place: {ONLY_COPY}, which may be in {dir} only. Keep a copy of it; \
              then either rebuild the cluster from it (etcdutl recover), or accept the loss and replace this \
              member: etcdctl member remove {member_id:x}, move the data directory aside, etcdctl member add. \
-             If a machine was cloned, follow docs/recover/copies.md instead, and with the Helm chart docs/recover/kubernetes-copies.md. \
+             If a machine was cloned, follow docs/recover/disks-and-copies.md instead, and with the Helm chart docs/recover/kubernetes.md. \
              {after_restore}"
         ),
         other => other.to_string(),

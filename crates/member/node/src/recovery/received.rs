@@ -1,6 +1,8 @@
 //! Ends the installations of raft snapshots that a crash has interrupted: a start completes the one whose record counts, and
 //! discards all others. So no record and no file of an earlier run can meet the snapshots of a later one, which may belong to
 //! another cluster.
+//!
+//! A `.snap.db` file up to the applied index is never installed. So a member that cannot remove such a file only logs a warning.
 
 use ferrite_apply::Applier;
 use ferrite_datadir::disk::Disk;

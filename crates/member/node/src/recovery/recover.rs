@@ -14,6 +14,11 @@
 //! | log record of a received snapshot | no commit index covers it | the old log: the record is revoked, its files are removed |
 //! | commit index of that record | `db` behind, `<i>.snap.db` exists | the received file is renamed over `db` |
 //! | received database renamed over `db` | `db` at the snapshot's index | the database, then the log after it |
+//! | a commit was appended to the index file | index file ahead of `db` | the index file up to the database's commit |
+//! | database commit, by a power failure | index file behind `db` | the database: the index file is built again |
+//! | a repair renamed the damaged database | `db.replacement`, no `db` | that file, which is complete |
+//! | log of a restore copied to `--wal-dir` | both copies, no `member/history` | the one in the data directory: it is copied again |
+//! | a defragmentation had begun | `db` and `db.tmp…` | `db`: the copy is removed |
 //!
 //! If the log lacks entries that the database has applied or that the log's own commit index covers, no crash
 //! explains it: the member fails with a named error. It also fails if the data directory is marked

@@ -1,10 +1,16 @@
 //! The commit stage: writes the database file.
 //!
 //! After a commit makes the database durable up to an index, the stage writes the `.snap` file, then its record in
-//! the log, then releases the old part of the log (see "What a crash leaves" in ARCHITECTURE.md). All file operations
+//! the log, then releases the old part of the log (`recovery/recover.rs` lists what a crash leaves). All file operations
 //! use the member's [`Disk`]. After an error the stage must not be used again.
 //!
 //! A defragmentation ([`ferrite_datadir::defrag`]) runs in batches between the commits.
+//!
+//! The stage runs beside the apply stage. A batch ends between two entries and carries the applied index. Readers switch from the buffer
+//! to the file in one step. An error at or after the rename of a defragmented file ends the process, because the rename may have taken
+//! effect.
+//!
+//! A large batch is encoded and written in parts, into free pages. One meta page then makes all parts visible.
 
 use std::path::PathBuf;
 use std::sync::Arc;

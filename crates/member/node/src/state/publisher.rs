@@ -2,6 +2,9 @@
 //!
 //! The stage writes all of it before it begins the next entry, and the applied position last. Only wake-ups wait for the end of
 //! a batch: those of responses and reads. The stage hands events to the watchers itself.
+//!
+//! Only puts share their wake-ups with the entries before them, because every other kind of entry may be slow. A progress notification
+//! waits until the watchers have the revision that its stream has sent.
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -19,13 +19,13 @@ pub enum RecoverError {
     Running(PathBuf),
     #[error("{}: {}", .0.display(), .1.interruption())]
     Interrupted(PathBuf, Purpose),
-    #[error("{} is damaged: {finding}. Its log ends at term {}, index {}. {} If this member is the newest, restore a recent backup, or salvage it with etcdutl verify --accept-damage; see docs/recover/disaster-recovery.md, \"The quorum is lost\"", path.display(), end.0, end.1, comparison(end.0))]
+    #[error("{} is damaged: {finding}. Its log ends at term {}, index {}. {} If this member is the newest, restore a recent backup, or salvage it with etcdutl verify --accept-damage; see docs/recover/README.md, \"The quorum is lost\"", path.display(), end.0, end.1, comparison(end.0))]
     Damaged {
         path: PathBuf,
         finding: String,
         end: (Term, LogIndex),
     },
-    #[error("the log in {} cannot be applied: {reason}. If the member has --wal-dir, pass it. If the log is lost, see docs/recover/disaster-recovery.md, \"From a snapshot\"", dir.display())]
+    #[error("the log in {} cannot be applied: {reason}. If the member has --wal-dir, pass it. If the log is lost, see docs/recover/README.md, \"From a snapshot\"", dir.display())]
     Log { dir: PathBuf, reason: String },
     #[error(
         "the peer URLs of this member are not in its files. Pass --initial-advertise-peer-urls"
@@ -35,7 +35,7 @@ pub enum RecoverError {
         "{0} and {1} have different cluster IDs or histories, so their terms and indexes cannot be compared"
     )]
     Incomparable(String, String),
-    #[error("this member is already recovered, with other flags. Start it, or go back to the files in {} first; see docs/recover/disaster-recovery.md", .0.display())]
+    #[error("this member is already recovered, with other flags. Start it, or go back to the files in {} first; see docs/recover/README.md", .0.display())]
     OtherSettings(PathBuf),
     /// A step that a salvage takes too.
     #[error(transparent)]

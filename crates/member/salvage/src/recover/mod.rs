@@ -1,4 +1,4 @@
-//! `recover`: makes a cluster of one from a member that has survived the loss of its quorum. See `docs/recover/disaster-recovery.md`.
+//! `recover`: makes a cluster of one from a member that has survived the loss of its quorum. See `docs/recover/README.md`.
 //!
 //! 1. `survivor` checks the files, and applies the whole log in memory. A dry run ends with its `comparison`.
 //! 2. That state is compacted at a raised revision, copied to a draft, and restored like a snapshot with a random token.

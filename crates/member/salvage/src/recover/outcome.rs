@@ -64,7 +64,7 @@ impl Outcome {
              1. Keep the other members stopped, and move their data aside. They never join on their old data.\n\
              2. Start this member with its usual flags.\n\
              3. Start the others empty. With --join they join by themselves; without it, run etcdctl member add for each first.\n\
-             See docs/recover/disaster-recovery.md, \"The quorum is lost\".",
+             See docs/recover/README.md, \"The quorum is lost\".",
             survivor.text(),
             survivor.revision
         )

@@ -1,4 +1,4 @@
-//! `verify --accept-damage`: builds a new database from what is sound in a damaged one. See `docs/recover/salvage.md`.
+//! `verify --accept-damage`: builds a new database from what is sound in a damaged one. See `docs/recover/damage.md`.
 //!
 //! 1. `source` chooses a commit whose users and roles are whole, and that the `log` continues.
 //! 2. Its revisions are copied to a `draft`. `indexed` or `unindexed` fills the holes. A put whose value is lost stays as a
@@ -138,7 +138,7 @@ fn restore(
         1 => "the data has a new origin, so the cluster has a new ID. Start the member with its usual flags".to_owned(),
         voters => format!(
             "the data has a new origin, so the cluster has a new ID, and this member waits for a quorum of {voters} voters. If the \
-             others are lost, run etcdutl recover; see docs/recover/disaster-recovery.md, \"The quorum is lost\""
+             others are lost, run etcdutl recover; see docs/recover/README.md, \"The quorum is lost\""
         ),
     });
     let restore = staging.restore(own_name, peer_urls, urls.join(","), token);

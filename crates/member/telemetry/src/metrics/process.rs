@@ -165,7 +165,7 @@ fn octets(netstat: &str, name: &str) -> Option<f64> {
 }
 
 /// Help text of the Go runtime metrics.
-const GO_METRIC_HELP: &str = "This program is not in Go: see docs/run/metrics.md for the meaning.";
+const GO_METRIC_HELP: &str = "This program is not in Go: see docs/run/monitor.md for the meaning.";
 
 /// Gauges of Go's runtime. Dashboards and etcd's own tests expect these names.
 const GO_GAUGES: &[(&str, GoMetricSource)] = &[

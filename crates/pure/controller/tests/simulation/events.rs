@@ -297,7 +297,7 @@ impl World {
         !has_values && self.volumes.values().any(|it| it.is_unlisted)
     }
 
-    /// Does what the status, the logs that it names, or docs/recover/kubernetes-recovery.md say.
+    /// Does what the status, the logs that it names, or docs/recover/kubernetes.md say.
     pub fn follow_status(&mut self) {
         let says = |text| self.status.iter().any(|it| it.contains(text));
         let newest = self

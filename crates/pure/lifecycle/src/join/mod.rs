@@ -1,4 +1,4 @@
-//! The decisions of members with `--join`. `docs/run/join.md` describes them for operators.
+//! The decisions of members with `--join`. `docs/run/members.md` describes them for operators.
 //!
 //! # Why this is safe
 //!

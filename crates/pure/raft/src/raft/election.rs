@@ -1,4 +1,8 @@
 //! Elections: when to campaign, whom to vote for, and how to handle the result.
+//!
+//! A transfer of the leadership outlasts the sync of a membership change. The leader repeats its order to campaign at each heartbeat
+//! response, which equals a duplicated message. A successor that cannot obey at once does so when it has applied the change, which equals
+//! a delayed message.
 
 use bytes::Bytes;
 use ferrite_injected_bugs::{injected_bug, rare_branch};

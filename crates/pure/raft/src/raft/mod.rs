@@ -3,6 +3,12 @@
 //!
 //! There are two outboxes. Messages that promise something about this member's disk (votes and append responses) wait
 //! in `msgs_after_append` until the write that covers them is complete. All other messages may be sent at once.
+//!
+//! Heartbeat responses and read requests promise only that the sender has seen no higher term. The term in memory is never below the
+//! stored one, so they need not wait.
+//!
+//! The leader's own acknowledgement waits too. Its followers can therefore commit an entry before the leader has synced it, because they
+//! are a quorum that has the entry on disk.
 
 mod append;
 mod conf;

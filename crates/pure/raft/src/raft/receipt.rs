@@ -2,6 +2,9 @@
 //!
 //! A *receipt* is the field `commit` of a heartbeat response: the index up to which the follower has the leader's log in memory. It
 //! opens the window and ends probing. It promises nothing, because a crash takes it back. etcd ignores the field.
+//!
+//! A rejection also only tells the leader from where to send, so it does not wait for the disk. Commits, transfers and the commit index
+//! in heartbeats count only acknowledgements.
 
 use ferrite_injected_bugs::{injected_bug, rare_branch};
 use ferrite_proto::{LogIndex, MemberId};

@@ -1,5 +1,8 @@
 //! Takes full snapshots. The database is first received into a temporary file, so that a slow store does not keep a
 //! transaction open in the member. Its revision is read from the database itself.
+//!
+//! Like any write, the lease that precedes a snapshot can raise `NOSPACE` in a full database. During an alarm no lease is granted, and
+//! the snapshot is not checked for one.
 
 use std::fs::File;
 use std::io::{Seek, Write};

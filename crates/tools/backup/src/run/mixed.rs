@@ -2,6 +2,10 @@
 //!
 //! If the lease comes and goes, the endpoint is *mixed*: the run marks what it has saved, and saves nothing more. If the lease is
 //! gone, the proxy has moved to another cluster, and the series ends.
+//!
+//! The series also ends if someone revokes the kept lease, as a run on a copy of the backup does. A copy of the cluster that has this
+//! lease and every saved change is like the restarted cluster, and continues the series. With authentication, a copy refuses the
+//! run's token, which can hide it from the calls of a check. The kept lease works all the same.
 
 use std::sync::OnceLock;
 use std::time::Duration;

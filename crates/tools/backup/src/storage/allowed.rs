@@ -136,7 +136,7 @@ mod tests {
 
     use super::*;
 
-    const MANUAL: &str = include_str!("../../../../../docs/run/backup-buckets.md");
+    const MANUAL: &str = include_str!("../../../../../docs/run/backup.md");
 
     /// How many settings the library gets for one variable, or the refusal.
     fn count<K: FromStr + PartialEq>(allowed: &Allowed, name: &str) -> Result<usize, String> {

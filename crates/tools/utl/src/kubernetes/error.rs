@@ -45,7 +45,7 @@ pub enum ChartError {
     )]
     NoStandIn(String, usize),
     #[error(
-        "this release has a cluster, and the secret {0} is missing. If the release had other certificates, set those values again. Otherwise create the secret from your copy; see docs/recover/kubernetes-recovery.md"
+        "this release has a cluster, and the secret {0} is missing. If the release had other certificates, set those values again. Otherwise create the secret from your copy; see docs/recover/kubernetes.md"
     )]
     SecretMissing(String),
     #[error("the pod is terminating")]

@@ -174,7 +174,7 @@ fn reported(object: &Value, newest_revision: &Value) -> Pod {
 fn advice_after_crash(log: &str) -> &'static str {
     match log.contains(ONLY_COPY) {
         true => {
-            ": its volume has writes that the other members lack, as after a restore of volumes with different ages. To give those writes up, delete its claim and the pod. To keep them, see docs/recover/kubernetes-copies.md"
+            ": its volume has writes that the other members lack, as after a restore of volumes with different ages. To give those writes up, delete its claim and the pod. To keep them, see docs/recover/kubernetes.md"
         }
         false => "",
     }

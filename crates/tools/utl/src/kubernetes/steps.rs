@@ -36,7 +36,8 @@ pub async fn execute(release: &Release, objects: &Objects, step: &Step) -> Resul
     let same_pod = |at| json!({"preconditions": {"uid": objects.pods.get(at).map(|it| &it["metadata"]["uid"])}});
     match step {
         // Pods below the partition are created from this revision. The partition itself belongs to Helm or Argo CD, and would
-        // let Kubernetes stop every pod above an unhealthy one.
+        // let Kubernetes stop every pod above an unhealthy one. Kubernetes does not document this use of the field. With a broken
+        // image the controller does not start and makes no patch, so a deleted pod returns with the old template.
         Step::ReleaseTemplate => {
             let patch =
                 json!({"status": {"currentRevision": objects.set["status"]["updateRevision"]}});

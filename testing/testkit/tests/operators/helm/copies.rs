@@ -1,4 +1,4 @@
-//! Backups of a namespace and of its volumes, as docs/recover/kubernetes-copies.md describes them.
+//! Backups of a namespace and of its volumes, as docs/recover/kubernetes.md describes them.
 
 use serde_json::{Value, json};
 

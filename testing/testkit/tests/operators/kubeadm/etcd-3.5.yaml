@@ -32,7 +32,7 @@ spec:
     - --peer-trusted-ca-file=/etc/kubernetes/pki/etcd/ca.crt
     - --snapshot-count=10000
     - --trusted-ca-file=/etc/kubernetes/pki/etcd/ca.crt
-    image: ferrite-etcd:0.4.0
+    image: ferrite-etcd:0.5.0
     imagePullPolicy: IfNotPresent
     livenessProbe:
       failureThreshold: 8

@@ -1,4 +1,4 @@
-//! Bugs that etcd releases had and that a test can trigger without a crash or special timing. `docs/contribute/known-bugs.md`
+//! Bugs that etcd releases had and that a test can trigger without a crash or special timing. `xtask/tests/known-bugs.md`
 //! lists all known bugs and their tests.
 
 use std::time::Duration;
@@ -166,7 +166,7 @@ async fn fenced(client: &Client, key: &bytes::Bytes, created: i64, value: &str) 
 }
 
 /// KB-19: a client that sleeps past the end of its lease still believes that it holds the lock. The lock alone does
-/// not stop its writes; a transaction that compares the lock's key does. docs/reference/locks.md explains this to users.
+/// not stop its writes; a transaction that compares the lock's key does. docs/start/applications.md explains this to users.
 #[tokio::test(flavor = "multi_thread")]
 async fn kb19_a_transaction_that_compares_the_lock_key_is_fenced() {
     let _turn = beside_others().await;

@@ -1,4 +1,4 @@
-//! Kills members of a cluster again and again under load, and compares all members each time. `docs/contribute/proof.md`
+//! Kills members of a cluster again and again under load, and compares all members each time. `docs/contribute/testing.md`
 //! describes runs of several hours; `mixed_clusters` has a few such rounds in the test suite.
 //!
 //! `FERRITE_SOAK_MIX`: the members' kinds, such as `351,ferrite,351`. `FERRITE_SOAK_KILL`: which kind is killed

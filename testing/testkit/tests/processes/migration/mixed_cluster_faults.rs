@@ -1,7 +1,7 @@
 //! Clusters with members of both kinds under every kind of request, while members are killed, paused and
 //! partitioned and the leader changes. After each fault all members must have the same data.
 //!
-//! The test suite runs this for some seconds. `docs/contribute/proof.md` describes a run of an hour: `FERRITE_SOAK_SECONDS`
+//! The test suite runs this for some seconds. `docs/contribute/testing.md` describes a run of an hour: `FERRITE_SOAK_SECONDS`
 //! sets its length, and `FERRITE_SOAK_PAUSE` how many milliseconds each client pauses between two requests.
 
 use std::collections::BTreeMap;

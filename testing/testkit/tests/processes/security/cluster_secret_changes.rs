@@ -1,4 +1,4 @@
-//! A running cluster adopts the cluster secret, and rotates it, by the steps of `docs/run/cluster-secret.md`.
+//! A running cluster adopts the cluster secret, and rotates it, by the steps of `docs/run/tls.md`.
 
 use std::fs;
 use std::path::Path;

@@ -13,6 +13,7 @@ use crate::grpc::status;
 use crate::net::memory::{LARGE_BYTES, Reservation};
 
 /// Limits the sorts and long transactions that run at the same time. Each takes a thread, and memory for a list of its keys.
+/// A sort takes up to 112 bytes for each key.
 static LONG_READS: Semaphore = Semaphore::const_new(4);
 
 /// Sorts the pairs of a response when it is their turn to be sent, if they need that. Returns them with the reservation of their list.

@@ -2,6 +2,9 @@
 //!
 //! etcd's checks count connections, and a member with a hanging disk stays connected. So the change waits until a quorum of the new
 //! voters has stored what was committed at its arrival. Safety does not depend on this check.
+//!
+//! A change that waits is in no log. It fails if the term ends or another change is appended. As in etcd, only the follower has checked a
+//! forwarded change, against the membership that it had applied.
 
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Message};
 use ferrite_proto::{LogIndex, Term};

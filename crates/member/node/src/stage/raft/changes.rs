@@ -4,6 +4,9 @@
 //! older than the change. A member that had lost the commit index would wait for the vote of a member that has left.
 //! For the same reason, a leader announces the removal of another voter only then: that voter leaves as soon as any member knows. Until
 //! then no client has an answer, and the old quorum counts. The leader announces all other commits at once.
+//!
+//! The late announcement equals a delayed message. The leader obeys no transfer before it, and sends it even if it is deposed meanwhile.
+//! A member of Ferrite with data accepts it in a later term too. etcd then learns of the commit from the next leader.
 
 use std::collections::BTreeMap;
 

@@ -6,6 +6,12 @@
 //! **The database.** Its log may be sound, so a member whose apply stage waits goes on voting and storing. It tells its leader, and the
 //! leader tells it whether a quorum without it does not wait. Only such a spare follower stands aside: it sends its clients away, and
 //! takes no more entries than its memory holds. A leader hands over first.
+//!
+//! To raft, the appends that a member does not take are lost messages. If that member then needs a snapshot, it counts as down until its
+//! disk returns.
+//!
+//! A crash takes back what a member has applied before its sync. The member then serves only once it has applied its new publication, and
+//! so all that it had applied before.
 
 use ferrite_proto::LogIndex;
 use ferrite_proto::raftpb::{Entry, Message};

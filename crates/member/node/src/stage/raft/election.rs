@@ -1,4 +1,10 @@
 //! Which elections this member takes part in, and when it begins one before its election timeout.
+//!
+//! A closed connection can start an election. The rules for votes are unchanged, and reads use no clock, so only leases need more care;
+//! see `early_votes`.
+//!
+//! A removed member or witness runs until so many voters confirm the removal that the rest is no quorum. Each quorum then has a member
+//! that knows of the removal. Only members that have not applied the removal count its vote, as they do in etcd until it ends.
 
 use std::collections::BTreeSet;
 

@@ -2,6 +2,10 @@
 //!
 //! A member with a stalled disk exchanges heartbeats, so raft's own check of the quorum does not notice it. Instead, each follower
 //! adds a [`Report`] to its heartbeat responses, and the leader compares the quorum that it has with the one that each follower would have.
+//!
+//! A follower challenges the voters that ask for its vote, and reports how many answer. A challenge is a pre-vote that no voter grants or
+//! records, and its answer only writes the newest hard state again. Beside followers of etcd, a slow leader delays the check of its
+//! quorum. No read and no renewal relies on that check.
 
 use std::collections::{BTreeMap, VecDeque};
 

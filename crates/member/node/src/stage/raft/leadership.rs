@@ -1,4 +1,7 @@
 //! When this member gives the leadership up, and the state that it publishes. The parts judge, and this module acts on the core.
+//!
+//! A handover for a stalled disk, for damage, for a priority, or for a removal beside a witness is an ordinary transfer. Stepping down is
+//! always safe.
 
 use ferrite_injected_bugs::{injected_bug, rare_branch};
 use ferrite_proto::{LogIndex, MemberId};

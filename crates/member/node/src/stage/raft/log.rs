@@ -1,4 +1,9 @@
 //! Turns the core's appends into jobs for the log stage, and keeps the log in memory in step with the disk.
+//!
+//! A commit index alone is written with the next job or tick. After a crash, the member learns it again from the leader or from its
+//! database. Only a membership change waits for its commit index; see `changes`.
+//!
+//! The log in memory has a limit in bytes. A follower that needs a dropped entry gets a snapshot, which covers that entry.
 
 use bytes::Bytes;
 use ferrite_injected_bugs::{injected_bug, rare_branch};

@@ -3,6 +3,9 @@
 //! The transport returns a message only if no byte of it has left the process, so no log can contain this copy. But a proposal
 //! may have been repeated in a later term while the message waited, and that copy may be applied. A returned entry therefore
 //! counts only for the term of its message.
+//!
+//! A proposal that waits for a leader or for the end of a transfer is in no log. Several proposals can share a message, because raft
+//! appends all entries of a message or none. A membership change travels alone.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -1,4 +1,8 @@
 //! Linearizable reads. All reads that wait share one round in which a quorum confirms the leader.
+//!
+//! A response also releases earlier rounds, whose reads began before the later request was sent. The repetition of a request at a new
+//! leader also begins after its reads. No context is used twice, not even after a restart. A renewal or an expiry checks after its round
+//! that its member leads in the same term.
 
 use std::collections::VecDeque;
 
