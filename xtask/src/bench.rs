@@ -3,40 +3,23 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::architecture::Architecture;
 use crate::error::Result;
-use crate::package::build::{self, Profile};
 use crate::run::{cargo, run_visible};
 use crate::{oracle, root, setup, target_dir};
 
-/// The commands of `ferrite-bench`, in their order. The options after `|` shorten a command. `ETCD` stands for etcd's programs,
-/// and `PACKAGED` for those of the packages. A command that does not name the document prints its figures.
+/// The commands of `ferrite-bench`, in their order. The options after `|` shorten a command. `ETCD` and `ETCD36` stand for the
+/// directories of etcd's programs.
 const COMMANDS: &str = "\
-capacity --oracle ETCD --packaged PACKAGED --write BENCHMARKS.md | --seconds=5
-kubernetes --oracle ETCD --packaged PACKAGED --nodes=1000 --floor --runs=5 --seconds=4
-overload
-overload
-overload --members=3 --cases=pause,list,double,kill
-production --oracle ETCD --write BENCHMARKS.md | --seconds=6
-beside --oracle ETCD --write BENCHMARKS.md | --seconds=5
-compare --oracle ETCD --restart-keys=1000000 --out BENCHMARKS.md | --quick
+capacity --oracle ETCD | --seconds=4
+production --oracle ETCD | --seconds=4
+production --oracle ETCD36 --table=production-3.6 | --seconds=4
+compare --oracle ETCD --members=3 --restart-keys=1000000 | --quick
+compare --oracle ETCD36 --members=3 --restart-keys=0 --rows=x64 --table=compare-3.6 | --quick
 large --oracle ETCD
-repair
-kubernetes --members=1 --nodes=100000 --pod-writes=10 --seconds=15 --floor
-kubernetes --members=3 --nodes=50000 --pod-writes=10 --seconds=15 --floor
-kubernetes --oracle ETCD --members=1 --nodes=5000 --pods-per-node=6 --beside=compaction --seconds=10
-counts --write BENCHMARKS.md
-budget --write BENCHMARKS.md | --quick
-failover --oracle ETCD --write BENCHMARKS.md | --kills=10
-flood --oracle ETCD --seconds=6 --pause-ms=200 --peer-delay-ms=100
-flood --oracle ETCD --seconds=6 --pause-ms=200 --peer-delay-ms=100 --writers=512 --bytes=4000
-flood --oracle ETCD --seconds=6 --pause-ms=200 --sync-ms=5 --writers=32 --bytes=1000000
-flood --oracle ETCD --seconds=6 --pause-ms=200 --sync-ms=5 --writers=128 --bytes=1000000
-idle --oracle ETCD --write BENCHMARKS.md | --seconds=30
-backup
-proxies --oracle ETCD --write BENCHMARKS.md | --quick
-large --pods=180000 --events=900000 --updates=500000
-large --pods=1800000 --events=9000000 --updates=5000000";
+bad-disk --oracle ETCD --seconds=30
+device-writes --oracle ETCD | --seconds=40
+failover --oracle ETCD | --kills=10
+counts";
 
 /// Measures only the wide table. With a `row`, prints the rows whose name has this text, and leaves the document unchanged.
 ///
@@ -83,7 +66,7 @@ pub fn run(quick: bool) -> Result<()> {
             .args(packages),
     )?;
     let programs = target_dir().join("release");
-    let packaged = build::programs(Architecture::default(), false, &Profile::Measured)?;
+    let older = oracle::v3_6()?;
     let mut result = wide_table(&etcd, &programs, None);
     for line in COMMANDS.lines() {
         // The system would write earlier files to the disk during the measurement.
@@ -94,11 +77,12 @@ pub fn run(quick: bool) -> Result<()> {
                 "|" if quick => continue,
                 "|" => break,
                 "ETCD" => command.arg(&etcd),
-                "PACKAGED" => command.arg(&packaged),
+                "ETCD36" => command.arg(&older),
                 word => command.arg(word),
             };
         }
         command.arg("--ferrite").arg(&programs).current_dir(root());
+        command.arg("--write=BENCHMARKS.md");
         result = result.and(run_visible(&mut command));
     }
     result

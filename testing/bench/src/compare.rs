@@ -17,7 +17,7 @@ use crate::workload::{Keys, Run, Workload};
 /// Keys in the space that gets, scans and puts meet.
 pub(crate) const KEY_SPACE: u64 = 100_000;
 /// Between two cells, so that work left over from one (collection, commits) does not count in the next.
-pub(crate) const SETTLE: Duration = Duration::from_millis(300);
+const SETTLE: Duration = Duration::from_millis(300);
 
 /// What was asked for.
 #[derive(Debug)]

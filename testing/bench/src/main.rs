@@ -6,7 +6,6 @@ mod api_connection;
 mod background_load;
 mod backup;
 mod bad_disk;
-mod budget;
 mod capacity;
 mod client;
 mod closed_loop;
@@ -17,16 +16,13 @@ mod error;
 mod exercise;
 mod failover;
 mod fixed_rate;
-mod flood;
 mod floor;
-mod idle;
 mod kubernetes;
 mod large;
 mod overload;
 mod procstat;
 mod production;
 mod proxies;
-mod repair;
 mod report;
 mod servers;
 mod streams;
@@ -62,25 +58,15 @@ enum Commands {
     Overload(OverloadArgs),
     /// The load of Kubernetes at fixed rates under the conditions of production, on etcd, Ferrite and the floor.
     Production(ProductionArgs),
-    /// The same load beside compactions, defragmentations, large reads and large writes.
-    Beside(ProductionArgs),
     /// One measurement of that load, with the size and the conditions that the flags name.
     Kubernetes(KubernetesArgs),
     /// One member with a large database: its restart, its compactions and a new learner.
     Large(LargeArgs),
-    /// The repair of one flipped bit in a large database.
-    Repair(RepairArgs),
-    /// Heavy writers alone and beside a light one.
-    Flood(FloodArgs),
     /// One process of the floor.
     #[command(hide = true)]
     FloorMember(floor::MemberArgs),
     /// Clients that send again as soon as they are answered, on etcd and Ferrite in turn.
     Compare(CompareArgs),
-    /// The gateway and the gRPC proxy of etcd and of Ferrite in turn, in front of the same member.
-    Proxies(ProxiesArgs),
-    /// CPU time and memory of three members without clients, etcd and Ferrite side by side.
-    Idle(TimedArgs),
     /// What the clients of a member see while its syncs are slow or hang, with etcd and with Ferrite.
     BadDisk(TimedArgs),
     /// The bytes that a member of a quiet cluster writes to a loop device, and its restart after `kill -9`. It needs root.
@@ -89,8 +75,6 @@ enum Commands {
     Failover(FailoverArgs),
     /// What `etcdutl backup` costs: the time of a restore, CPU time and memory.
     Backup(backup::BackupArgs),
-    /// The CPU time that each thread of a member takes for a put and for a get.
-    Budget(BudgetArgs),
     /// The instructions, allocations, system calls, copies and wake-ups of single requests. It needs valgrind.
     Counts(CountsArgs),
     /// Each kind of request for a short time, without figures: the load for a build with a profile.
@@ -161,6 +145,9 @@ struct Output {
     /// Write the tables into this document, between the lines that name them, instead of printing them.
     #[arg(long, value_name = "FILE")]
     write: Option<PathBuf>,
+    /// The name in those lines, if it is not that of the command.
+    #[arg(long, value_name = "NAME")]
+    table: Option<String>,
 }
 
 impl Output {
@@ -171,20 +158,10 @@ impl Output {
         };
         let document = std::fs::read_to_string(path)
             .map_err(Error::io(format!("reading {}", path.display())))?;
+        let name = self.table.as_deref().unwrap_or(name);
         std::fs::write(path, table::replace(&document, name, tables)?)
             .map_err(Error::io(format!("writing {}", path.display())))
     }
-}
-
-#[derive(Args)]
-struct BudgetArgs {
-    #[command(flatten)]
-    ferrite: Ferrite,
-    /// A third of the operations.
-    #[arg(long)]
-    quick: bool,
-    #[command(flatten)]
-    output: Output,
 }
 
 #[derive(Args)]
@@ -198,15 +175,11 @@ struct ProductionArgs {
 }
 
 impl ProductionArgs {
-    fn publish(
-        &self,
-        name: &str,
-        table: impl AsyncFn(&[Program; 2], production::Length) -> Result<String>,
-    ) -> Result<()> {
+    fn run(&self) -> Result<()> {
         let programs = self.programs.both()?;
-        let table = until_interrupted(table(&programs, self.length))?;
+        let table = until_interrupted(production::steady(&programs, self.length))?;
         let runs = medians(self.length.runs, false);
-        (self.output).publish(name, &headed(&programs, &runs, &table))
+        (self.output).publish("production", &headed(&programs, &runs, &table))
     }
 }
 
@@ -290,62 +263,18 @@ struct KubernetesArgs {
 #[derive(Args)]
 struct LargeArgs {
     #[command(flatten)]
-    ferrite: Ferrite,
-    /// Measure the program `etcd` in this directory too.
-    #[arg(long)]
-    oracle: Option<PathBuf>,
+    programs: Programs,
     #[command(flatten)]
     size: large::Size,
-}
-
-#[derive(clap::Args)]
-struct RepairArgs {
     #[command(flatten)]
-    ferrite: Ferrite,
-    #[command(flatten)]
-    size: repair::Size,
-}
-
-impl RepairArgs {
-    fn run(&self) -> Result<()> {
-        say(&until_interrupted(repair::table(
-            &self.ferrite.program()?,
-            self.size,
-        ))?);
-        Ok(())
-    }
-}
-
-#[derive(Args)]
-struct FloodArgs {
-    #[command(flatten)]
-    ferrite: Ferrite,
-    /// Measure the program `etcd` in this directory too.
-    #[arg(long)]
-    oracle: Option<PathBuf>,
-    #[command(flatten)]
-    load: flood::Load,
-}
-
-impl FloodArgs {
-    fn run(&self) -> Result<()> {
-        let mut programs = vec![self.ferrite.program()?];
-        if let Some(dir) = &self.oracle {
-            programs.push(self.ferrite.with_conditions(Program::in_dir("etcd", dir))?);
-        }
-        say(&until_interrupted(flood::table(&programs, self.load))?);
-        Ok(())
-    }
+    output: Output,
 }
 
 impl LargeArgs {
     fn run(&self) -> Result<()> {
-        let mut programs = vec![self.ferrite.program()?];
-        if let Some(dir) = &self.oracle {
-            programs.push(self.ferrite.with_conditions(Program::in_dir("etcd", dir))?);
-        }
-        say(&until_interrupted(large::table(&programs, self.size))?);
-        Ok(())
+        let programs = self.programs.both()?;
+        let table = until_interrupted(large::table(&programs, self.size))?;
+        self.output.publish("large", &headed(&programs, "", &table))
     }
 }
 
@@ -367,26 +296,6 @@ struct TimedArgs {
     /// For how long to measure.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    #[command(flatten)]
-    output: Output,
-}
-
-#[derive(Args)]
-struct ProxiesArgs {
-    #[command(flatten)]
-    programs: Programs,
-    /// The member behind the proxies is etcd's instead of Ferrite's.
-    #[arg(long)]
-    before_etcd: bool,
-    /// A tenth of the operations.
-    #[arg(long)]
-    quick: bool,
-    /// Runs of every cell on each proxy.
-    #[arg(long, default_value_t = 3)]
-    runs: usize,
-    /// Only rows whose name ("gateway: put 256 B x64") contains one of these.
-    #[arg(long, value_delimiter = ',')]
-    rows: Vec<String>,
     #[command(flatten)]
     output: Output,
 }
@@ -451,12 +360,8 @@ struct CompareArgs {
     /// Every run as a JSON line, appended to this file.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// The document with the tables.
-    #[arg(long, default_value = "BENCHMARKS.md")]
-    out: PathBuf,
-    /// Print the tables instead of writing them.
-    #[arg(long)]
-    print: bool,
+    #[command(flatten)]
+    output: Output,
 }
 
 /// The load generator shares the processors with the servers, and this allocator takes less of them than the system's.
@@ -474,20 +379,14 @@ fn main() -> ExitCode {
             .and_then(|program| until_interrupted(overload::run(&program, &args.options))),
         Commands::Counts(args) => args.run(),
         Commands::Compare(args) => compare(&args),
-        Commands::Production(args) => args.publish("production", production::steady),
-        Commands::Beside(args) => args.publish("beside", production::beside),
+        Commands::Production(args) => args.run(),
         Commands::Kubernetes(args) => kubernetes(&args),
         Commands::FloorMember(args) => floor::serve(&args).map_err(Error::io("serving")),
-        Commands::Proxies(args) => proxies(&args),
-        Commands::Idle(args) => timed("idle", &args, idle::run),
         Commands::BadDisk(args) => timed("bad-disk", &args, bad_disk::run),
         Commands::DeviceWrites(args) => timed("device-writes", &args, device_writes::run),
         Commands::Large(args) => args.run(),
-        Commands::Flood(args) => args.run(),
-        Commands::Repair(args) => args.run(),
         Commands::Failover(args) => failover(&args),
         Commands::Backup(args) => until_interrupted(backup::run(&args)),
-        Commands::Budget(args) => budget(&args),
         Commands::Exercise(ferrite) => ferrite
             .program()
             .and_then(|program| until_interrupted(exercise::run(&program))),
@@ -537,20 +436,6 @@ fn failover(args: &FailoverArgs) -> Result<()> {
         .publish("failover", &headed(&programs, "", &table))
 }
 
-fn budget(args: &BudgetArgs) -> Result<()> {
-    let program = args.ferrite.program()?;
-    let mut tables = format!("{}.\n", commit_of(&program));
-    for (members, name) in [(1, "One member"), (3, "Three members")] {
-        let table = until_interrupted(budget::run(&program, members, args.quick))?;
-        tables.push_str(&format!("\n{name}:\n\n{table}"));
-    }
-    let table = until_interrupted(budget::threads(&program, args.quick))?;
-    tables.push_str(&format!(
-        "\nOne member with 1, 2 and 4 threads for its clients, all threads together, 64 clients:\n\n{table}"
-    ));
-    args.output.publish("budget", &tables)
-}
-
 fn kubernetes(args: &KubernetesArgs) -> Result<()> {
     let mut programs = Vec::new();
     if let Some(dir) = &args.oracle {
@@ -567,35 +452,12 @@ fn kubernetes(args: &KubernetesArgs) -> Result<()> {
     .map(drop)
 }
 
-fn proxies(args: &ProxiesArgs) -> Result<()> {
-    let options = proxies::Options {
-        programs: args.programs.both()?,
-        before_etcd: args.before_etcd,
-        quick: args.quick,
-        runs: args.runs.max(1),
-        rows: args.rows.clone(),
-    };
-    let table = until_interrupted(proxies::run(&options))?;
-    let runs = medians(options.runs, options.quick);
-    args.output
-        .publish("proxies", &headed(&options.programs, &runs, &table))
-}
-
 fn compare(args: &CompareArgs) -> Result<()> {
     let restart_keys = match args.restart_keys {
         Some(keys) => keys,
         None if args.quick => 100_000,
         None => 1_000_000,
     };
-    let output = Output {
-        write: (!args.print).then(|| args.out.clone()),
-    };
-    if !args.print && !args.out.is_file() {
-        return Err(Error::msg(format!(
-            "there is no {}: run from the top of the repository, or name it with --out, or use --print",
-            args.out.display()
-        )));
-    }
     let options = compare::Options {
         programs: args.programs.both()?,
         runs: args.runs.max(1),
@@ -608,7 +470,7 @@ fn compare(args: &CompareArgs) -> Result<()> {
     let sections = until_interrupted(compare::run(&options))?;
     let runs = medians(options.runs, options.quick);
     let tables = headed(&options.programs, &runs, &table::render(&sections));
-    output.publish("compare", &tables)
+    args.output.publish("compare", &tables)
 }
 
 /// Runs a measurement until it ends, or until the user ends this program. The servers end with it, and their data is
@@ -713,7 +575,10 @@ fn machine() -> String {
     } else {
         "machine"
     };
-    format!("{cores}-core {kind}")
+    let model = info.lines().find(|line| line.starts_with("model name"));
+    let model = model.and_then(|line| line.split_once(':'));
+    let model = model.map_or("an unknown processor", |it| it.1.trim());
+    format!("{cores}-core {kind} with {model}")
 }
 
 #[cfg(test)]

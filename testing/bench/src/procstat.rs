@@ -1,7 +1,5 @@
 //! CPU time, memory and disk writes of a process, read from /proc.
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
 
 use crate::error::{Error, Result};
@@ -101,30 +99,6 @@ pub fn sample(pid: u32) -> Result<Sample> {
         peak_rss_kib: field(&status, "VmHWM:"),
         write_bytes: field(&io, "write_bytes:"),
     })
-}
-
-/// CPU seconds of each thread of a process since its start, by the thread's name. Threads with the same name count as
-/// one.
-///
-/// # Errors
-/// The process does not exist.
-pub fn thread_times(pid: u32) -> Result<BTreeMap<String, f64>> {
-    let path = format!("/proc/{pid}/task");
-    let threads = std::fs::read_dir(&path).map_err(Error::io(format!("reading {path}")))?;
-    let mut times = BTreeMap::new();
-    for thread in threads.flatten() {
-        let read = |name| std::fs::read_to_string(thread.path().join(name));
-        // A thread that has ended since is left out.
-        let (Ok(name), Ok(stat)) = (read("comm"), read("schedstat")) else {
-            continue;
-        };
-        let nanos = stat
-            .split_whitespace()
-            .next()
-            .and_then(|n| n.parse::<u64>().ok());
-        *times.entry(name.trim().to_owned()).or_default() += nanos.unwrap_or(0) as f64 / 1e9;
-    }
-    Ok(times)
 }
 
 /// Samples of some processes and of this one, taken at the start of a measurement.

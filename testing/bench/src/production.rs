@@ -45,46 +45,14 @@ const REGION: Conditions = Conditions {
     peer_delay_ms: Some(1),
     ..TLS
 };
-const DISTANT: Conditions = Conditions {
-    peer_delay_ms: Some(15),
-    ..REGION
-};
-const THREADS: Conditions = Conditions {
-    processors: Some(8),
-    ..REGION
-};
 
-const STEADY: [(u64, &str, Conditions); 6] = [
+const STEADY: [(u64, &str, Conditions); 3] = [
     (1_000, "plain HTTP, local disk", LOCAL),
     (1_000, "TLS, 5 ms sync, 2 ms round trip", REGION),
-    (5_000, "TLS, local disk", TLS),
     (5_000, "TLS, 5 ms sync, 2 ms round trip", REGION),
-    (5_000, "TLS, 5 ms sync, 30 ms round trip", DISTANT),
-    (
-        5_000,
-        "TLS, 5 ms sync, 2 ms round trip, `GOMAXPROCS=8`",
-        THREADS,
-    ),
 ];
 
-const BESIDE: [(BackgroundLoad, &str); 5] = [
-    (
-        BackgroundLoad::Compaction,
-        "a physical compaction each second",
-    ),
-    (
-        BackgroundLoad::Defragmentation,
-        "defragmentations, a second apart",
-    ),
-    (BackgroundLoad::Range, "two reads of all keys a second"),
-    (BackgroundLoad::Value, "ten values of 1.5 MiB a second"),
-    (
-        BackgroundLoad::Watchers,
-        "10,000 watchers, five events a second",
-    ),
-];
-
-fn three_members(nodes: u64, beside: Option<BackgroundLoad>) -> Row {
+fn three_members(nodes: u64) -> Row {
     let size = Size {
         nodes,
         pods_per_node: 2,
@@ -93,7 +61,7 @@ fn three_members(nodes: u64, beside: Option<BackgroundLoad>) -> Row {
     Row {
         size,
         members: 3,
-        beside,
+        beside: None,
     }
 }
 
@@ -108,7 +76,7 @@ pub async fn steady(programs: &[Program; 2], length: Length) -> Result<String> {
     let mut failures = String::new();
     for (nodes, name, conditions) in STEADY {
         let programs = programs.clone().map(|p| Program { conditions, ..p });
-        let all = measure(&programs, true, three_members(nodes, None), length).await?;
+        let all = measure(&programs, true, three_members(nodes), length).await?;
         let (etcd, ferrite, floor) = (&all[0], &all[1], &all[2]);
         // Writing to a String cannot fail.
         let _ = writeln!(
@@ -124,35 +92,6 @@ pub async fn steady(programs: &[Program; 2], length: Length) -> Result<String> {
             ferrite.p99_ms / etcd.p99_ms,
             etcd.rss_mib,
             ferrite.rss_mib,
-        );
-        failures.push_str(&failed_calls(name, etcd, ferrite));
-    }
-    Ok(table + &failures)
-}
-
-/// Returns the Markdown table of the load of 1,000 nodes beside each kind of other work.
-///
-/// # Errors
-/// A cluster does not start, or a member ends.
-pub async fn beside(programs: &[Program; 2], length: Length) -> Result<String> {
-    let mut table = String::from(
-        "| beside | cores, etcd | Ferrite | p99 ms, etcd | Ferrite | **p99 ×** |\n|---|---|---|---|---|---|\n",
-    );
-    let mut failures = String::new();
-    let conditions = REGION;
-    let programs = programs.clone().map(|p| Program { conditions, ..p });
-    for (load, name) in BESIDE {
-        let all = measure(&programs, false, three_members(1_000, Some(load)), length).await?;
-        let (etcd, ferrite) = (&all[0], &all[1]);
-        // Writing to a String cannot fail.
-        let _ = writeln!(
-            table,
-            "| {name} | {:.2} | {:.2} | {:.1} | {:.1} | **{:.2}** |",
-            etcd.cores,
-            ferrite.cores,
-            etcd.p99_ms,
-            ferrite.p99_ms,
-            ferrite.p99_ms / etcd.p99_ms,
         );
         failures.push_str(&failed_calls(name, etcd, ferrite));
     }

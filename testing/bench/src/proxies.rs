@@ -1,40 +1,23 @@
-//! The proxies: Ferrite's and etcd's before the same member, every row measured through one and then through the
-//! other, several times. CPU and memory are the proxy's alone.
+//! Sends typical requests through each proxy, for the profile of a package.
 
 use std::path::Path;
 
 use ferrite_launch::{Process, kill_with_parent};
 
 use crate::closed_loop::Measurement;
-use crate::compare::{KEY_SPACE, SETTLE, fill};
+use crate::compare::{KEY_SPACE, fill};
 use crate::error::{Error, Result};
 use crate::report::{Report, say};
 use crate::servers::{Cluster, Program, await_serving, free_ports, logging_command, temporary_dir};
-use crate::table::{self, Row};
 use crate::workload::{Keys, Run, Workload};
 
-/// The proxies, in the order of the table.
+/// The proxies.
 const KINDS: [&str; 3] = ["gateway", "grpc-proxy", "leasing"];
 /// Keys that fit into a proxy's cache.
 const FEW_KEYS: u64 = 1_000;
 /// Watchers of one prefix, and the streams that they share.
 const WATCHERS: usize = 100;
 const STREAMS: usize = 10;
-
-/// What was asked for.
-#[derive(Debug)]
-pub struct Options {
-    /// etcd's and Ferrite's.
-    pub programs: [Program; 2],
-    /// The member is etcd's.
-    pub before_etcd: bool,
-    /// Fewer operations.
-    pub quick: bool,
-    /// Runs of every cell.
-    pub runs: usize,
-    /// Only rows whose name contains one of these.
-    pub rows: Vec<String>,
-}
 
 /// A proxy of one program.
 struct Proxy {
@@ -144,58 +127,6 @@ fn cells(cached: bool, leased: bool) -> Vec<Cell> {
     cells
 }
 
-/// Runs everything; the table.
-///
-/// # Errors
-/// A program cannot be started or dies.
-pub async fn run(options: &Options) -> Result<String> {
-    let behind = match options.before_etcd {
-        true => &options.programs[0],
-        false => &options.programs[1],
-    };
-    let cluster = Cluster::start(behind, 1).await?;
-    fill(&cluster, KEY_SPACE).await?;
-    let endpoint = cluster.endpoints().into_iter().next().unwrap_or_default();
-    let dir = temporary_dir()?;
-    let mut rows = Vec::new();
-    for kind in KINDS {
-        let cells = cells(kind == "grpc-proxy", kind == "leasing");
-        let name = |cell: &Cell| format!("{kind}: {}", cell.name);
-        let wanted = |cell: &Cell| {
-            let label = format!("{} x{}", name(cell), cell.clients);
-            options.rows.is_empty()
-                || options
-                    .rows
-                    .iter()
-                    .any(|part| label.contains(part.as_str()))
-        };
-        let cells: Vec<Cell> = cells.into_iter().filter(wanted).collect();
-        if cells.is_empty() {
-            continue;
-        }
-        let mut proxies = Vec::new();
-        for program in &options.programs {
-            proxies.push(Proxy::start(program, kind, &endpoint, dir.path()).await?);
-        }
-        for cell in cells {
-            let mut reports: [Vec<Report>; 2] = Default::default();
-            for _ in 0..options.runs {
-                for (proxy, reports) in proxies.iter().zip(&mut reports) {
-                    tokio::time::sleep(SETTLE).await;
-                    reports.push(measure(&cell, proxy, options.quick).await?);
-                }
-            }
-            let [oracle, ferrite] = reports;
-            let row = Row::of(&name(&cell), cell.clients, &oracle, &ferrite);
-            say(&table::brief(&row));
-            rows.push(row);
-        }
-    }
-    let mut out = String::new();
-    table::rows(&mut out, &rows);
-    Ok(out)
-}
-
 /// Sends every workload through each of the program's proxies, a tenth of the operations.
 ///
 /// # Errors
@@ -208,18 +139,15 @@ pub async fn exercise(program: &Program) -> Result<()> {
     for kind in KINDS {
         let proxy = Proxy::start(program, kind, &endpoint, dir.path()).await?;
         for cell in cells(kind == "grpc-proxy", kind == "leasing") {
-            measure(&cell, &proxy, true).await?;
+            measure(&cell, &proxy).await?;
             say(&format!("{kind}: {}", cell.name));
         }
     }
     Ok(())
 }
 
-async fn measure(cell: &Cell, proxy: &Proxy, quick: bool) -> Result<Report> {
-    let total = match quick {
-        true => cell.total / 10,
-        false => cell.total,
-    };
+async fn measure(cell: &Cell, proxy: &Proxy) -> Result<Report> {
+    let total = cell.total / 10;
     Run {
         workload: cell.workload.clone(),
         endpoints: vec![proxy.endpoint.clone()],

@@ -167,12 +167,12 @@ pub fn render(sections: &[Section]) -> String {
             format!("{} members", section.members)
         };
         // Writing to a String cannot fail.
-        let _ = writeln!(out, "\n### {words}");
+        let _ = writeln!(out, "\n{words}:");
         rows(&mut out, &section.rows);
         if let Some(r) = &section.restart {
             let _ = writeln!(
                 out,
-                "\n| {} keys of 256 B | etcd | Ferrite | **×** |\n|---|---|---|---|",
+                "\n| one member with {} keys of 256 B | etcd | Ferrite | **×** |\n|---|---|---|---|",
                 r.keys
             );
             for (what, [a, b]) in [

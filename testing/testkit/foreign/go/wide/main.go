@@ -7,6 +7,8 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -56,6 +58,7 @@ func compare(rows []row, oracle, ferrite, document string) error {
 		fmt.Print(text)
 		table.WriteString(text)
 	}
+	add(fmt.Sprintf("etcd %s, Ferrite at commit `%s`.\n\n", stated(oracle, "etcd Version"), stated(ferrite, "Git SHA")))
 	add(header)
 	failed := 0
 	for _, it := range rows {
@@ -78,6 +81,16 @@ func compare(rows []row, oracle, ferrite, document string) error {
 		return nil
 	}
 	return replaceTable(document, table.String())
+}
+
+// stated returns what the server in a directory prints after this label of its version.
+func stated(dir, label string) string {
+	output, err := exec.Command(filepath.Join(dir, "etcd"), "--version").Output()
+	found := regexp.MustCompile(label + ": (.*)").FindSubmatch(output)
+	if err != nil || found == nil {
+		return "unknown"
+	}
+	return string(found[1])
 }
 
 func line(name string, etcdCost, ferriteCost cost) string {
