@@ -268,7 +268,8 @@ impl ParsedFlags {
         let texts = Vec::from_iter(texts.take_while(|it| it != "--"));
         for [name, value] in texts.array_windows() {
             let flag = name.strip_prefix("--").and_then(|it| self.long(it));
-            if flag.is_some_and(|it| it.kind == Kind::Bool) && (value == "true" || value == "false")
+            if flag.is_some_and(|it| it.kind == Kind::Bool)
+                && ["true", "false"].contains(&value.to_lowercase().as_str())
             {
                 return Err(wrong(format!(
                     "{name} takes no value after a space: write {name}={value}, or put -- before {value} if that is a key or a value"
@@ -486,10 +487,13 @@ mod tests {
     #[test]
     fn every_flag_syntax_is_parsed() {
         let (values, rest) =
-            parse(&["a", "-w", "json", "--hex", "false", "--", "--hex=x"]).unwrap();
+            parse(&["a", "-w", "json", "--hex", "--", "false", "--hex=x"]).unwrap();
         assert_eq!(values.text("write-out"), "json");
         assert!(values.bool("hex"));
         assert_eq!(rest, ["a", "false", "--hex=x"]);
+        assert!(error(&["a", "--hex", "false"]).contains("write --hex=false"));
+        let (values, _) = parse(&["-w", "json", "-w", "table", "--hex", "--hex"]).unwrap();
+        assert_eq!(Vec::from_iter(values.warnings()), [repeated("write-out")]);
         assert_eq!(parse(&["-wjson"]).unwrap().0.text("write-out"), "json");
         assert_eq!(parse(&["-w=json"]).unwrap().0.text("write-out"), "json");
         assert_eq!(parse(&["-iw", "json"]).unwrap().0.text("write-out"), "json");

@@ -12,7 +12,6 @@ use ferrite_cli::removed_flags::replacement;
 use crate::feature_gates::Features;
 use crate::flags::{FLAGS, Flag, Kind};
 use crate::ignored_tls::{self, SECTIONS};
-use crate::mistakes::BARE_DURATION_MIN;
 use crate::successors::{self, Successor};
 use crate::urls::{parse_origins, parse_urls};
 use crate::yaml::{self, KeyLines, Yaml};
@@ -206,6 +205,27 @@ pub enum FileError {
     Logged(String),
     /// Printed without a log line, as etcd does for lists of URLs.
     Unlogged(String),
+}
+
+/// The shortest duration that a configuration file may give as a number of nanoseconds. A smaller number is meant as seconds or
+/// milliseconds.
+const BARE_DURATION_MIN: Duration = Duration::from_millis(1);
+
+/// A mistake in the configuration file. `place` is the file with the line.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum FileMistake {
+    #[error("the key {key} in {place} replaces an earlier one; keep one of them")]
+    Repeated { key: String, place: String },
+    #[error("the key {key} in {place} sets nothing; remove the line --- above it")]
+    LaterDocument { key: String, place: String },
+    #[error(
+        "the key {key} in {place} means {number} nanoseconds; write a unit, as in {number}s or {number}ms"
+    )]
+    Nanoseconds {
+        key: String,
+        place: String,
+        number: u64,
+    },
 }
 
 /// Reads a file. Returns the flags that it sets, with values as on a command line.

@@ -852,11 +852,6 @@ mod tests {
         assert_eq!(kept("periodic", "1h30m"), period(5_400));
         assert_eq!(kept("periodic", "0.5h"), period(1_800));
         assert_eq!(kept("revision", "1000"), Some(Retention::Revisions(1_000)));
-        // Probably a mistake, but etcd reads it as nanoseconds too.
-        assert_eq!(
-            kept("revision", "1s"),
-            Some(Retention::Revisions(1_000_000_000))
-        );
     }
 
     #[test]

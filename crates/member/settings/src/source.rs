@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use ferrite_cli::flags::ParsedFlags;
-use ferrite_cli::go_text::{parse_bool, parse_duration};
 
 use crate::file;
-use crate::flags::{self, Kind};
-use crate::values::Values;
+use crate::flags;
+use crate::values::{Values, is_same};
 
 /// The settings of a member or of the proxy.
 pub(super) trait Source {
@@ -67,16 +66,5 @@ impl Source for ParsedFlags {
 
     fn name(&self, flag: &str) -> String {
         format!("--{flag}")
-    }
-}
-
-/// Whether two values of a member's flag mean the same.
-pub(super) fn is_same(flag: &str, one: &str, other: &str) -> bool {
-    match flags::find(flag).map(|it| &it.kind) {
-        Some(Kind::Bool) => parse_bool(one) == parse_bool(other),
-        Some(Kind::Duration) => parse_duration(one) == parse_duration(other),
-        _ => one
-            .split([',', file::LIST_SEPARATOR])
-            .eq(other.split([',', file::LIST_SEPARATOR])),
     }
 }

@@ -12,11 +12,9 @@ use ferrite_cli::secret::{self, Secret};
 use ferrite_net::web_pages::Origins;
 
 use crate::feature_gates::Features;
-use crate::file::{self, FileError};
+use crate::file::{self, FileError, FileMistake};
 use crate::flags::{FLAGS, Flag, Kind, env_name, find};
 use crate::ignored_tls::{self, IgnoredSetting};
-use crate::mistakes::FileMistake;
-use crate::source::is_same;
 use crate::successors::Successor;
 use crate::urls::{Url, parse_origins, parse_urls};
 
@@ -595,6 +593,17 @@ impl Values {
     }
 }
 
+/// Whether two values of a member's flag mean the same.
+pub(super) fn is_same(flag: &str, one: &str, other: &str) -> bool {
+    match find(flag).map(|it| &it.kind) {
+        Some(Kind::Bool) => go_text::parse_bool(one) == go_text::parse_bool(other),
+        Some(Kind::Duration) => parse_duration(one) == parse_duration(other),
+        _ => one
+            .split([',', file::LIST_SEPARATOR])
+            .eq(other.split([',', file::LIST_SEPARATOR])),
+    }
+}
+
 /// Joins lists of feature gates.
 fn joined(lists: &[&str]) -> String {
     let given: Vec<&str> = lists
@@ -704,7 +713,11 @@ mod tests {
             let values = parse(arguments, variables).expect("valid");
             assert_eq!(values.text("name"), "filed");
             assert_eq!(values.unsigned("max-wals"), 3);
-            assert_eq!(values.notices, [FlagNotice::Loaded(path.clone())]);
+            let ignored = FlagNotice::BesideFile("--name".into());
+            assert_eq!(
+                values.notices[..2],
+                [FlagNotice::Loaded(path.clone()), ignored]
+            );
         }
         assert_eq!(
             parse(&["--config-file=/nonexistent"], &[]),

@@ -882,17 +882,20 @@ static AUTH: &[Command<Run>] = &[
         run!(auth::enable),
         "Turns authentication on; a user root has to be there",
     )
+    .refusal("auth enable command does not accept any arguments")
     .examples(&[(
         "Running clients need a user first, and there has to be a user root",
         "etcdctl user add root; etcdctl auth enable",
     )]),
     command("disable", run!(auth::disable), "Turns authentication off")
+        .refusal("auth disable command does not accept any arguments")
         .examples(&[("As root", "etcdctl --user=root auth disable")]),
     command(
         "status",
         run!(auth::status),
         "Says whether authentication is on",
     )
+    .refusal("auth status command does not accept any arguments")
     .examples(&[("On or off", "etcdctl auth status")]),
 ];
 
@@ -922,6 +925,7 @@ static USER: &[Command<Run>] = &[
         .flags(&[switch("detail", "print what the user's roles permit")])
         .examples(&[("What a user may do", "etcdctl user get alice --detail")]),
     command("list", run!(user::list), "Lists the users")
+        .refusal("user list command requires no arguments")
         .examples(&[("All users", "etcdctl user list")]),
     command("passwd", run!(user::passwd), "Changes a user's password")
         .operands("<user name> [options]")
@@ -966,6 +970,7 @@ static ROLE: &[Command<Run>] = &[
         .operands("<role name>")
         .examples(&[("What a role permits", "etcdctl role get reader")]),
     command("list", run!(role::list), "Lists the roles")
+        .refusal("role list command requires no arguments")
         .examples(&[("All roles", "etcdctl role list")]),
     command(
         "grant-permission",

@@ -114,7 +114,8 @@ fn line(input: &mut dyn Read, keys: bool) -> io::Result<Option<String>> {
             break;
         }
         match one[0] {
-            b'\n' => break,
+            // In UTF-16, this byte can be half of any character.
+            b'\n' if !matches!(line[..], [0xfe | 0xff, ..]) => break,
             CTRL_C if keys => return Err(io::ErrorKind::Interrupted.into()),
             CTRL_D if keys => break,
             CTRL_U if keys => line.clear(),
@@ -126,7 +127,8 @@ fn line(input: &mut dyn Read, keys: bool) -> io::Result<Option<String>> {
         }
     }
     let text = decode_text(&line).map_err(io::Error::other)?;
-    Ok(Some(text.strip_suffix('\r').unwrap_or(&text).to_owned()))
+    let first = text.split('\n').next().unwrap_or_default();
+    Ok(Some(first.strip_suffix('\r').unwrap_or(first).to_owned()))
 }
 
 #[cfg(test)]
@@ -141,6 +143,9 @@ mod tests {
             Some("pass word")
         );
         assert_eq!(read("\u{feff}a\n", false).as_deref(), Some("a"));
+        let utf16 = "\u{feff}a上b\r\n".encode_utf16().flat_map(u16::to_le_bytes);
+        let decoded = line(&mut &Vec::from_iter(utf16)[..], false).unwrap();
+        assert_eq!(decoded.as_deref(), Some("a上b"));
         assert!(line(&mut &b"caf\xe9\n"[..], false).is_err());
         assert_eq!(read("\n", false).as_deref(), Some(""));
         assert_eq!(read("", false), None);

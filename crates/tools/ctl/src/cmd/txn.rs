@@ -16,7 +16,7 @@ use crate::flags::{DEL, GET, PUT};
 use crate::go_text::{parse_int, quote, unquote};
 use crate::line_input::{self, Input, escaped_text, invalid, quoted_length, split};
 use crate::session::Session;
-use ferrite_cli::flags::ParsedFlags;
+use ferrite_cli::flags::{ParseError, ParsedFlags};
 
 const SURPLUS: &str =
     "input follows the third part of the transaction; each empty line ends a part";
@@ -66,7 +66,6 @@ fn read(
         input: open().map_err(|error| invalid(error.to_string()))?,
         number: 0,
         source,
-        asks_again: prompts && source == Source::Terminal,
     };
     let compare = reader.part(parse_compare, false)?;
     prompt("success requests (get, put, del):");
@@ -86,8 +85,6 @@ struct Reader {
     /// The number of the last line.
     number: usize,
     source: Source,
-    /// The user can enter an invalid line again.
-    asks_again: bool,
 }
 
 impl Reader {
@@ -111,14 +108,8 @@ impl Reader {
             if line.trim_ascii().is_empty() {
                 return Ok(part);
             }
-            match parse(line.trim_ascii()) {
-                Ok(parsed) => part.push(parsed),
-                Err(failure) if self.asks_again => {
-                    let why = failure.message.unwrap_or_default();
-                    console::err(&format!("Ignored this line, enter it again: {why}"));
-                }
-                Err(failure) => return Err(self.at_line(failure)),
-            }
+            // Also on a terminal, an invalid line ends the command. Pasted lines would otherwise run without it.
+            part.push(parse(line.trim_ascii()).map_err(|it| self.at_line(it))?);
         }
     }
 
@@ -147,9 +138,10 @@ impl Reader {
     }
 
     fn at_line(&self, failure: Failure) -> Failure {
-        let cause = format!("Line {} is invalid, so nothing was sent.", self.number);
+        let (number, why) = (self.number, failure.cause.unwrap_or_default());
+        let cause = format!("Line {number} is invalid, so nothing was sent. {why}");
         Failure {
-            cause: Some(cause),
+            cause: Some(cause.trim_end().to_owned()),
             ..failure
         }
     }
@@ -295,7 +287,16 @@ fn parse_request(line: &[u8]) -> Result<pb::RequestOp, Failure> {
         .find(|(name, _)| name.as_bytes().starts_with(&typed))
         .ok_or_else(unreadable)?;
     let mut values = ParsedFlags::new(flags.iter().collect());
-    let words = values.parse(&words).map_err(|_| unreadable())?;
+    let words = values.parse(&words).map_err(|error| match error {
+        ParseError::Help => unreadable(),
+        ParseError::Wrong { message, .. } => Failure {
+            cause: Some(message),
+            ..unreadable()
+        },
+    })?;
+    for warning in values.warnings() {
+        console::err(&format!("Warning: {warning}"));
+    }
     for flag in OUTPUT_FLAGS.iter().filter(|it| values.bool(it)) {
         console::err(&format!("Warning: --{flag} has no effect in a transaction"));
     }
@@ -403,10 +404,9 @@ mod tests {
     }
 
     #[test]
-    fn only_a_user_at_a_terminal_can_enter_a_line_again() {
-        let typed = "mod(k) > 0\nmod(\"k\") > \"0\"\n\nputt a b\nput a b\n\n\n";
-        assert_eq!(parts(typed, Source::Terminal, true), Some([1, 1, 0]));
-        assert_eq!(parts(typed, Source::Pipe, true), None);
+    fn a_transaction_never_runs_without_its_invalid_comparison() {
+        let pasted = "mod(\"k\") > \"0\" # guard\n\nput a b\n\n\n";
+        assert_eq!(parts(pasted, Source::Terminal, true), None);
     }
 
     #[test]

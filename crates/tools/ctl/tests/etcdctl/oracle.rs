@@ -85,8 +85,7 @@ fn output_matches_etcds_etcdctl() {
     ];
     for read in reads {
         for form in forms {
-            let mut args = read.to_vec();
-            args.extend(["-w", form]);
+            let args = [&["-w", form], *read].concat();
             let (etcd, ferrite) = both(&dir, endpoint, &args, b"");
             if form == "fields" && read[0] == "member" {
                 // etcd 3.7 omits a revision of zero.

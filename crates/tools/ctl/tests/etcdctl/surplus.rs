@@ -44,7 +44,7 @@ fn surplus_input_is_refused_and_changes_nothing() {
     let at = cluster.member(0).address();
     for (line, stdin, code, message) in [
         ("put k two words", "", 128, "but got 3 arguments"),
-        ("del k --prev-kv true", "", 1, "write --prev-kv=true"),
+        ("del k --prev-kv True", "", 1, "write --prev-kv=True"),
         ("txn", "\nput k v\n", 3, "ends too early"),
         ("get a b c", "", 128, "needs one argument as key"),
         ("watch a b c", "", 128, "at most one range_end"),

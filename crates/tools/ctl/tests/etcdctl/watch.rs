@@ -65,7 +65,6 @@ fn both_print_the_same(dir: &Path, etcd: ServerKind) {
             &["a", "--rev", "2", "--prev-kv", "-w", form][..],
             &["a", "--prefix", "--rev", "2", "-w", form],
             &["a", "b", "--rev=3", "--prev-kv", "-w", form],
-            &["a", "b", "c", "--rev=3", "-w", form],
             &["", "--prefix", "--rev", "4", "-w", form],
         ] {
             let run = both(&[], &[args, &end].concat(), "", form);
