@@ -73,6 +73,12 @@ pub fn last_failure(status: &Status) -> Option<String> {
         .clone()
 }
 
+/// Returns the member's error if a call was repeated until its deadline because the database is damaged.
+#[must_use]
+pub fn damage_behind(status: &Status) -> Option<String> {
+    last_failure(status).filter(|it| it.contains("database damaged"))
+}
+
 /// The errors of a server by which callers decide. On the wire, only the message identifies one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerError {

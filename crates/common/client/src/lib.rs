@@ -43,7 +43,7 @@ pub use connect_error::{ConnectCause, ConnectError};
 pub use dial::KEEPALIVE_TIME_MIN;
 pub use endpoint::Endpoint;
 pub use error::{
-    ConfigError, ServerError, code_name, connect_errors, describe, is_known_error,
+    ConfigError, ServerError, code_name, connect_errors, damage_behind, describe, is_known_error,
     is_local_deadline, is_misconfigured, last_failure,
 };
 pub use ferrite_net::srv;

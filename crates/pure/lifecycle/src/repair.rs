@@ -34,7 +34,9 @@ const READ_ERROR_ATTEMPTS: u32 = 5;
 const STALL_MAX: Duration = Duration::from_secs(1);
 
 const NO_SOURCE: &str = "Start the other members. If they have sound databases and a quorum, replace this member (etcdctl member remove, \
-    then add). Otherwise restore a backup or a snapshot, or stop this member and run etcdutl verify";
+    then add). Otherwise see docs/recover/damage.md, \"When no member can help\"";
+const ONLY_COPY: &str = "Write the lost keys again and compact the history, or stop this member and run etcdutl verify \
+    --accept-damage; see docs/recover/damage.md, \"When no member can help\"";
 
 /// What a running member knows about its database, after it has read the damaged pages again.
 #[derive(Debug, Clone, Copy, Default)]
@@ -245,15 +247,15 @@ pub fn choose_sources(
         }
     }
     let Some(smallest) = fit.iter().map(|(_, offer)| offer.bytes).min() else {
-        let reasons = if reasons.is_empty() {
-            "there is none".to_owned()
+        let (reasons, way_out) = if reasons.is_empty() {
+            ("there is none".to_owned(), ONLY_COPY)
         } else {
-            reasons.join("; ")
+            (reasons.join("; "), NO_SOURCE)
         };
         return Err(NoSource {
             wait: wait(
                 format_args!("no other member can repair it: {reasons}"),
-                NO_SOURCE,
+                way_out,
             ),
             is_final,
         });

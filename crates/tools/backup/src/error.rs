@@ -88,7 +88,7 @@ pub enum Error {
     #[error(transparent)]
     Content(#[from] ferrite_mvcc::Error),
     /// A call to the cluster failed.
-    #[error("the cluster: {}", describe(.0))]
+    #[error("the cluster: {}", ferrite_client::damage_behind(.0).unwrap_or_else(|| describe(.0)))]
     Cluster(#[from] Box<Status>),
     /// The snapshot that a member sent is unusable.
     #[error("snapshot of the cluster: {0}")]

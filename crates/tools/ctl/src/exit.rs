@@ -54,10 +54,14 @@ impl Failure {
         }
     }
 
-    /// Creates a failure for a failed call. If no connection to a member succeeded, the failure's `cause` contains the
-    /// reasons.
+    /// Creates a failure for a failed call. If no connection to a member succeeded, or the database is damaged, the
+    /// failure's `cause` says so.
     pub fn of_call(code: u8, message: impl Into<String>, status: &ferrite_client::Status) -> Self {
-        Self::new(code, message).because(ferrite_client::connect_errors(status))
+        let mut failure = Self::new(code, message).because(ferrite_client::connect_errors(status));
+        if let Some(damage) = ferrite_client::damage_behind(status) {
+            failure.cause = Some(format!("{damage}; see docs/recover/damage.md"));
+        }
+        failure
     }
 
     /// Adds the reason why no connection to a member succeeded.

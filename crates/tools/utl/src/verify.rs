@@ -62,7 +62,7 @@ impl Verification {
             false => Err(Failure::new(
                 ERROR,
                 format!(
-                    "{} is damaged; see docs/recover/README.md",
+                    "{} is damaged; see docs/recover/damage.md",
                     self.path.display()
                 ),
             )),

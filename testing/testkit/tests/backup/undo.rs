@@ -89,7 +89,7 @@ async fn prefixes_and_patterns_select_keys_and_the_preview_hides_values() {
     assert_eq!(actions(&undo(&backup, then, &["--prefix="])).len(), 8);
     let mistaken = undo(&backup, then, &["--prefix=d/*/t/"]);
     assert!(
-        mistaken.stdout.contains("only in --pattern"),
+        mistaken.code() == Some(1) && mistaken.stderr.contains("only in --pattern"),
         "{mistaken:?}"
     );
     assert_eq!(

@@ -47,10 +47,11 @@ pub(super) async fn run(storage: Storage, values: &ParsedFlags) -> Result<(), Fa
     let moment = describe_moment(at, revision);
     console::line(&format!("going back to {moment}"));
     preview::print(&plan, values.bool("show-values"));
+    if earlier.is_empty() && present.keys.is_empty() {
+        return Err(Failure::new(ERROR, no_keys(values)));
+    }
     if plan.steps.is_empty() {
-        let reason = if earlier.is_empty() && present.keys.is_empty() {
-            no_keys(values)
-        } else if !plan.expired.is_empty() {
+        let reason = if !plan.expired.is_empty() {
             "the other keys need no change".to_owned()
         } else if only_missing {
             format!("no key of revision {revision} is missing")

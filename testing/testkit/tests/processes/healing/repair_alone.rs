@@ -25,6 +25,13 @@ async fn a_lost_revision_stops_no_commit_compaction_or_restart() {
     member.start_once_with(&["--scrub-interval=0".into()]);
     member.ready(WAIT_TIMEOUT).await;
 
+    let read = ["--endpoints", member.endpoint(), "get", &key(6)];
+    let stderr = ferrite_testkit::run_ferrite("etcdctl", &read).stderr;
+    assert!(
+        stderr.contains("; see docs/recover/damage.md\n"),
+        "{stderr}"
+    );
+
     let client = cluster.client(0);
     let overwrite = pb::PutRequest {
         prev_kv: true,
@@ -54,6 +61,7 @@ async fn a_lost_revision_stops_no_commit_compaction_or_restart() {
     member.start();
     member.ready(WAIT_TIMEOUT).await;
     member.await_log(NO_SOURCE).await;
+    member.await_log("etcdutl verify --accept-damage").await;
     let client = cluster.client(0);
     assert_eq!(get(&client, &key(6)).await.as_deref(), Some("newer"));
     compact(&client, put(&client, "last", "1").await).await;
