@@ -31,7 +31,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: etcd-bind-ecc2b9c7
+  name: etcd-bind-54a5d9f3
   labels:
     app: etcd-bind
     app.kubernetes.io/component: bind

@@ -224,7 +224,7 @@ subjects:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: etcd-secret-df300a43
+  name: etcd-secret-aa62ec74
   labels:
     app: etcd-secret
     app.kubernetes.io/component: secret
@@ -341,7 +341,7 @@ metadata:
     app.kubernetes.io/name: ferrite
     app.kubernetes.io/version: 0.5.0
   annotations:
-    ferrite/values: "3ef743434615d24e"
+    ferrite/values: "99caeddf453f7abf"
 spec:
   serviceName: etcd-peers
   replicas: 3
@@ -640,7 +640,7 @@ spec:
             - --name=etcd
             - --cluster-secret-file=/etc/etcd/pki/secret
             - --members=3
-            - --values-digest=3ef743434615d24e
+            - --values-digest=99caeddf453f7abf
           env:
             - name: ETCDCTL_API
               value: "3"

@@ -220,7 +220,7 @@ metadata:
     app.kubernetes.io/name: ferrite
     app.kubernetes.io/version: 0.5.0
   annotations:
-    ferrite/values: "b762d0684ff3db1b"
+    ferrite/values: "637cf2702103b054"
 spec:
   serviceName: etcd-peers
   replicas: 3
@@ -543,7 +543,7 @@ spec:
             - --name=etcd
             - --pki=/etc/etcd/pki
             - --members=3
-            - --values-digest=b762d0684ff3db1b
+            - --values-digest=637cf2702103b054
           env:
             - name: ETCDCTL_API
               value: "3"

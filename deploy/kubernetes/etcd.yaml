@@ -250,7 +250,7 @@ metadata:
     app.kubernetes.io/name: ferrite
     app.kubernetes.io/version: 0.5.0
   annotations:
-    ferrite/values: "bbb894f53536ac2b"
+    ferrite/values: "555fc5e59847dc79"
 spec:
   serviceName: etcd-peers
   replicas: 3
@@ -527,7 +527,7 @@ spec:
             - control
             - --name=etcd
             - --members=3
-            - --values-digest=bbb894f53536ac2b
+            - --values-digest=555fc5e59847dc79
             - --keep-open-pods
           env:
             - name: ETCDCTL_API

@@ -321,6 +321,11 @@ async fn a_wrong_peer_url_of_the_leader_is_a_last_resort_and_is_left_when_it_is_
     // The second follower cannot connect to the address of its stream, and etcd answers for any cluster.
     get(&second, "key").await;
     cluster.relays().refuse(leader);
+    let relay = cluster.member(leader).peer_url().replace("http://", "");
+    ferrite_testkit::wait_until("the relay has closed its port", async || {
+        tokio::net::TcpStream::connect(&relay).await.is_err()
+    })
+    .await;
     assert_eq!(renew(&second, 1).await.expect("a renewal"), 0);
     set_peer_urls(&second, id, &[url_without_relay(&cluster, leader)]).await;
     assert_eq!(renew(&second, 1).await.expect("a renewal"), 600);

@@ -389,7 +389,7 @@ async fn a_blocked_log_output_does_not_block_requests() {
     let ports = &mut Ports::default();
     let file = dir.path().join("etcd.yml");
     // Every request is slow, and its log line is long.
-    let settings = configuration(ports, dir.path(), "warning-unary-request-duration: 1\n");
+    let settings = configuration(ports, dir.path(), "warning-unary-request-duration: 1ns\n");
     std::fs::write(&file, &settings).expect("a file");
     let endpoint = settings
         .lines()

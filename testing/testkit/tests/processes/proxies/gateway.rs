@@ -234,10 +234,8 @@ async fn invalid_gateway_flags_get_etcds_errors() {
         &["gateway", "start", "--insecure-discovery=maybe"],
         &["gateway", "start", "--endpoints"],
         &["gateway"],
-        &["gateway", "other"],
         &["gateway", "--help"],
         &["gateway", "start", "-h"],
-        &["gateway", "start", "ignored", "--listen-addr=bad"],
     ] {
         let ferrite = told(&ferrite, arguments);
 

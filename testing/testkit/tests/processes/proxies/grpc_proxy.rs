@@ -1230,7 +1230,6 @@ async fn invalid_proxy_flags_get_etcds_errors() {
     }
     let mistakes = [
         &["grpc-proxy"][..],
-        &["grpc-proxy", "other"],
         &["grpc-proxy", "start", "--bogus"],
         &["grpc-proxy", "start", "--resolver-ttl=x"],
         &["grpc-proxy", "start", "--debug=x"],

@@ -62,9 +62,10 @@ impl Machine {
             .collect()
     }
 
-    /// Writes `etcd.yml`, which has `text` from line 6 on.
+    /// Writes `etcd.yml`, which has `text` from line 6 on. The first key of `text` may replace an address.
     pub fn write_file(&self, scheme: &str, text: &str) {
         let addresses = self.addresses(scheme, false).into_iter();
+        let addresses = addresses.filter(|(name, _)| !text.starts_with(name));
         let lines = Vec::from_iter(addresses.map(|(name, it)| format!("{name}: {it}")));
         let text = format!("{}\n{text}\n", lines.join("\n"));
         std::fs::write(self.pki.path("etcd.yml"), text).expect("a file");
