@@ -1,7 +1,7 @@
 //! Decides what a member with static flags does if its cluster lists it at other peer URLs than its flags name.
 //!
 //! `snapshot restore` without URLs lists the member at `localhost:2380`, where no newcomer can reach it. A sole member has no peer that
-//! knows that URL, so it replaces it. Any other listed URL is somebody's choice, perhaps by `member update`, and outlasts a stale flag.
+//! knows that URL, so it replaces it. Any other listed URL is the operator's choice, perhaps by `member update`, and outlasts a stale flag.
 
 use ferrite_membership::Cluster;
 use ferrite_proto::MemberId;

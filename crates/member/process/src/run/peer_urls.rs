@@ -5,7 +5,7 @@ use ferrite_node::Node;
 use ferrite_settings::Config;
 
 /// Gives a restored sole member the peer URLs of its flags, and names the flags that the data directory overrides. The member has published
-/// itself, so its membership is current. It serves no client yet, so nobody adds a member meanwhile.
+/// itself, so its membership is current. It serves no client yet, so no client can add a member meanwhile.
 pub(super) async fn reconcile(config: &Config, node: &Node) {
     // With `--join`, a member at an unlisted address does not start.
     if config.node.join.is_some() {
