@@ -28,6 +28,8 @@ const FAILED: &str = "@failed@";
 const SET_UP: &str = "start/cluster.md";
 const MEMBERS: &str = "run/members.md";
 const RECOVERY: &str = "recover/README.md";
+/// The section of the set-up guide that replaces step 4 for one member.
+const SINGLE_MEMBER: &str = "A single member";
 
 /// A block of commands.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -442,7 +444,7 @@ fn guide(name: &str) -> Vec<Block> {
 /// The blocks of a guide for members with `--join`.
 fn with_join(name: &str) -> Vec<Block> {
     let mut found = guide(name);
-    found.retain(|block| !block.has_static_flags());
+    found.retain(|block| !block.has_static_flags() && block.section != SINGLE_MEMBER);
     found
 }
 
@@ -501,6 +503,23 @@ fn the_commands_for_static_flags_work() {
     assert!(blocks.iter().any(Block::has_static_flags));
     for block in blocks {
         desk.follow(&block);
+    }
+}
+
+#[test]
+#[ignore = "needs curl"]
+fn the_commands_for_a_single_member_work() {
+    require_tools();
+    let mut desk = Desk::new();
+    let mut first_start = guide(SET_UP);
+    first_start.retain(|block| block.section == SINGLE_MEMBER);
+    assert!(!first_start.is_empty());
+    for block in with_join(SET_UP) {
+        if block.section.starts_with("4.") {
+            first_start.drain(..).for_each(|it| desk.follow(&it));
+        } else {
+            desk.follow(&block);
+        }
     }
 }
 
