@@ -68,7 +68,7 @@ enum What {
     Oracle,
     /// Measure Ferrite and etcd side by side, and write the tables of BENCHMARKS.md
     Bench {
-        /// Shorter measurements: half an hour instead of an hour
+        /// Shorten the longest measurements, as for the tables of BENCHMARKS.md
         #[arg(long)]
         quick: bool,
         /// Measure only the table of all features, or only its rows whose name has this text

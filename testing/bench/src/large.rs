@@ -37,29 +37,20 @@ pub struct Size {
 /// The figures of one program, each with its name.
 type Figures = Vec<(&'static str, f64)>;
 
-/// Returns a table with a column for each program.
-pub async fn table(programs: &[Program], size: Size) -> Result<String> {
-    let mut columns = Vec::new();
-    for program in programs {
-        columns.push(measure(program, size).await?);
-    }
-    let Size {
-        pods,
-        events,
-        updates,
-    } = size;
-    let names: Vec<&str> = programs.iter().map(|program| program.name).collect();
+/// Returns a table with the figures of both programs, and their ratios.
+pub async fn table([etcd, ferrite]: &[Program; 2], size: Size) -> Result<String> {
+    let of_etcd = measure(etcd, size).await?;
+    let of_ferrite = measure(ferrite, size).await?;
     let mut table = format!(
-        "| {pods} Pods, {events} Events, {updates} updates | {} |\n|---|{}\n",
-        names.join(" | "),
-        "---:|".repeat(names.len())
+        "| {} Pods, {} Events, {} updates | etcd | Ferrite | **×** |\n|---|---:|---:|---:|\n",
+        size.pods, size.events, size.updates
     );
-    for (row, (name, _)) in columns[0].iter().enumerate() {
-        let cells: Vec<String> = columns
-            .iter()
-            .map(|column| format!("{:.2}", column[row].1))
-            .collect();
-        let _infallible = writeln!(table, "| {name} | {} |", cells.join(" | "));
+    for ((name, etcd), (_, ferrite)) in of_etcd.into_iter().zip(of_ferrite) {
+        let ratio = ferrite / etcd;
+        let _infallible = writeln!(
+            table,
+            "| {name} | {etcd:.2} | {ferrite:.2} | **{ratio:.2}** |"
+        );
     }
     Ok(table)
 }

@@ -4,12 +4,14 @@
 package main
 
 import (
+	"bytes"
 	"flag"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"time"
@@ -58,7 +60,7 @@ func compare(rows []row, oracle, ferrite, document string) error {
 		fmt.Print(text)
 		table.WriteString(text)
 	}
-	add(fmt.Sprintf("etcd %s, Ferrite at commit `%s`.\n\n", stated(oracle, "etcd Version"), stated(ferrite, "Git SHA")))
+	add(fmt.Sprintf("etcd %s, Ferrite at commit `%s`; %s.\n\n", stated(oracle, "etcd Version"), stated(ferrite, "Git SHA"), machine()))
 	add(header)
 	failed := 0
 	for _, it := range rows {
@@ -91,6 +93,20 @@ func stated(dir, label string) string {
 		return "unknown"
 	}
 	return string(found[1])
+}
+
+// machine describes the machine in the words of the other tables.
+func machine() string {
+	info, err := os.ReadFile("/proc/cpuinfo")
+	model := regexp.MustCompile(`model name\s*: (.*)`).FindSubmatch(info)
+	if err != nil || model == nil {
+		return fmt.Sprintf("%d-core machine", runtime.NumCPU())
+	}
+	kind := "machine"
+	if bytes.Contains(info, []byte("hypervisor")) {
+		kind = "virtual machine"
+	}
+	return fmt.Sprintf("%d-core %s with %s", runtime.NumCPU(), kind, model[1])
 }
 
 func line(name string, etcdCost, ferriteCost cost) string {
