@@ -22,7 +22,14 @@ const FAULTS_WITHOUT_RESTART: &str = "isolated_member unheard_member deaf_member
     lossy_links narrow_link late_messages pause hanging_disk slow_disk transfer transfer_before_late_messages";
 /// The time without faults before each sample.
 const REST: Duration = Duration::from_secs(10);
-const RESOURCES: [&str; 4] = ["KiB of memory", "open files", "threads", "KiB of data"];
+/// Each resource, and how much its median may grow beyond a tenth. The log fills a segment and then deletes an old one, so the
+/// size of the data directory rises and falls by one segment every few minutes.
+const RESOURCES: [(&str, u64); 4] = [
+    ("KiB of memory", 2),
+    ("open files", 2),
+    ("threads", 2),
+    ("KiB of data", ferrite_wal::SEGMENT_BYTES / 1024),
+];
 
 /// What a member holds of each resource.
 type Usage = [u64; RESOURCES.len()];
@@ -128,13 +135,13 @@ fn soak(run: &mut Run, time: Duration) -> Result<Vec<Anomaly>, Anomaly> {
     writer.abort();
     let mut leaks = Vec::new();
     for (at, machine) in run.cluster.machines.iter().enumerate() {
-        for (resource, name) in RESOURCES.iter().enumerate() {
+        for (resource, (name, margin)) in RESOURCES.iter().enumerate() {
             let [before, after] = [3, 5]
                 .map(|sixth| median(sixths[sixth].iter().map(|it| it[at][resource]).collect()));
             let text = format!("{machine}: from {before} to {after} {name}");
             eprintln!("{text}");
             // The medians vary with the role of the member and with the last faults.
-            leaks.extend((after > before + before / 10 + 2).then(|| Class::Leak.with(text)));
+            leaks.extend((after > before + before / 10 + margin).then(|| Class::Leak.with(text)));
         }
     }
     Ok(leaks)
