@@ -1,17 +1,20 @@
 //! Starts members with the production code, which may repair or rejoin them, and checks that it heals only what is damaged.
 
-use ferrite_lifecycle::{Topic, repair};
+use ferrite_lifecycle::command::{Command, Reply};
+use ferrite_lifecycle::{Reason, Topic, repair};
 use ferrite_node::StartError;
 use ferrite_node::recovery::recover::Recovered;
 use ferrite_supervisor::start::{Attempt, Start};
 
-use crate::member::{TICK_US, initial_cluster, name};
+use crate::member::{Member, TICK_US, initial_cluster, name};
 use crate::moments::Moment;
 use crate::peer_ports::PeerPorts;
 use crate::world::{Event, World};
 
 /// Pause before a member that waits for others tries again, in microseconds.
 const RETRY_US: u64 = 200_000;
+/// Time without faults after which the operator reads the waits of the members, in microseconds.
+const OPERATOR_WAITS_US: u64 = 30_000_000;
 
 impl World {
     fn reaches(&self, from: usize, to: usize) -> bool {
@@ -25,11 +28,31 @@ impl World {
             member.is_rejoining = false;
             self.stats.count("members that rejoined");
         }
+        self.trust_if_asked(member_index);
         let reaches = |from, to| self.reaches(from, to);
         let ports = PeerPorts::new(&self.members, member_index, &reaches);
         ports.host(member_index).run_round();
         for (at, proposal) in ports.into_proposals() {
             self.push_raft(at, proposal);
+        }
+    }
+
+    /// A careful founder waits for an answer from every voter. A voter without a log answers only once the cluster has a leader.
+    /// No member can tell that state from two lost disks, so the operator runs `etcdutl trust`, as the founder advises.
+    fn trust_if_asked(&mut self, member_index: usize) {
+        let is_due = |since| self.now > since + OPERATOR_WAITS_US;
+        if !self.faults_ended_at.is_some_and(is_due) {
+            return;
+        }
+        let member = &self.members[member_index];
+        let lacks_log = |it: &Member| it.running.is_none() && (it.run == 0 || it.is_rejoining);
+        let way_out = Reason::BelowFloor.wait().way_out;
+        let is_asked = !member.is_rejoining
+            && self.members.iter().any(lacks_log)
+            && (member.supervisor.view().waits.iter()).any(|it| it.way_out == way_out);
+        let command = is_asked.then_some((member.run, Command::Trust(None)));
+        if member.supervisor.command(command) == Some(Reply::Keeps) {
+            self.stats.count("late founders trusted");
         }
     }
 
