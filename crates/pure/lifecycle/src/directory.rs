@@ -65,6 +65,8 @@ pub enum Defect {
     Database,
     /// The log is missing, damaged or outdated, or its ID was replaced.
     Log,
+    /// The voters have confirmed the removal of a member with `--join`. A restore that has never run cannot record that.
+    Removal,
     /// Anything else: a failed read, the directory of another member, or committed entries that the cluster lacks.
     Other,
 }
@@ -115,6 +117,8 @@ pub fn remedy(
         _ if force == Force::Ordered => Remedy::End,
         Defect::Database => Remedy::Repair,
         Defect::Log if auto_rejoin && !is_new_restore => Remedy::Rejoin,
-        Defect::Log | Defect::Other => Remedy::End,
+        // A newcomer of a restored cluster can be removed before it has learned the mark.
+        Defect::Removal if auto_rejoin => Remedy::Rejoin,
+        Defect::Log | Defect::Removal | Defect::Other => Remedy::End,
     }
 }

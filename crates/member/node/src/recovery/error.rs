@@ -197,6 +197,7 @@ impl StartError {
     /// What the error says about the data directory.
     pub fn defect(&self) -> Defect {
         match self {
+            StartError::LogFault(LogFault::Removed) => Defect::Removal,
             _ if self.is_lost_log() => Defect::Log,
             _ if self.is_damaged_database() => Defect::Database,
             _ => Defect::Other,

@@ -1,5 +1,7 @@
 //! Members with `--join` tell a recovered cluster from the one that it replaces.
 
+use ferrite_datadir::disk::Disk;
+use ferrite_datadir::{history_file, record_file};
 use ferrite_testkit::ServerKind::Ferrite;
 use ferrite_testkit::{
     Cluster, WAIT_TIMEOUT, eventually, pb, put_until_accepted, run, run_ferrite,
@@ -169,6 +171,31 @@ async fn a_newcomer_enters_the_recovered_cluster_when_the_old_one_has_given_up()
     says(&cluster, 3, "different origins").await;
     cluster.member(1).kill9();
     vote(&cluster, &[0, 3]).await;
+}
+
+#[tokio::test]
+async fn a_newcomer_that_is_removed_before_it_has_the_mark_returns() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(3)).await;
+    cluster.members().iter().for_each(|it| it.kill9());
+    recover(&cluster, 0);
+    (1..3).for_each(|index| wipe(&cluster, index));
+    start(&cluster, &[0, 1, 2], &[]);
+    vote(&cluster, &[0, 1, 2]).await;
+    cluster.member(2).kill9();
+    // A newcomer has no mark if it has joined before the survivor's publication, and was cut off at once.
+    let path = cluster.member(2).data_dir().join("member/history");
+    let record = history_file::read_record(&Disk::real(), &path).expect("the file is readable");
+    let mut record = record.expect("the newcomer has a history");
+    record.identity.history.mark = None;
+    assert!(record.identity.history.is_new_restore());
+    record_file::write(&Disk::real(), &path, &record, true).expect("the file is writable");
+    let id = record.identity.member_id;
+    order(&cluster, 0, &format!("member remove {id:x}")).await;
+    start(&cluster, &[2], &[]);
+    says(&cluster, 2, "etcdctl member admit").await;
+    order(&cluster, 0, &format!("member admit {id:x}")).await;
+    vote(&cluster, &[0, 1, 2]).await;
 }
 
 #[tokio::test]
