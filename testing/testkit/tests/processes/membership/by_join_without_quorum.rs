@@ -296,6 +296,8 @@ async fn two_sites() -> Cluster {
         member.start_as_with(member.kind(), &["--join", &urls.join(","), "--auto-init"]);
     }
     vote_with_witness(&cluster).await;
+    // The list names a founder before it runs.
+    says(&cluster, 2, "the witness follows a leader").await;
     cluster.wait_healthy().await;
     cluster
 }
