@@ -108,9 +108,14 @@ impl Site {
         self.recovering = Recovering::default();
         let (began, chance) = (self.tick, [0, 30, 80][self.rng.below(3)]);
         let (mut accepts_loss, mut led_ticks) = (false, 0);
+        let has_old_promise =
+            (machines.clone()).any(|at| self.members[at].supervisor.has_promised());
         while self.recovering.made.is_none() {
             if self.tick > began + STRIKE_TICKS + CALM_TICKS {
-                return Err(format!("etcdutl recover at {} makes no cluster", name(at)));
+                return match has_old_promise {
+                    true => self.recover_newest_log(machines).map(|()| true),
+                    false => Err(format!("etcdutl recover at {} makes no cluster", name(at))),
+                };
             }
             let (asked, chance) = (
                 self.tick,
@@ -158,6 +163,32 @@ impl Site {
             }
         }
         Ok(true)
+    }
+
+    /// A spare keeps its promise to a recovery that a leader has ended, and the participants of that recovery may have gone since.
+    /// As the manual says, the operator then stops the member with the newest log, and recovers its directory.
+    fn recover_newest_log(&mut self, machines: Range<usize>) -> Outcome {
+        let log_end = |at: usize| match self.running(at).map(|it| it.stages.raft.leadership()) {
+            Some(seen) => Some((seen.last_term, seen.last_index)),
+            None => Some(
+                self.members[at]
+                    .supervisor
+                    .starting()?
+                    .joiner?
+                    .holding?
+                    .log?
+                    .end,
+            ),
+        };
+        let newest = machines.filter_map(|at| Some((log_end(at)?, at))).max();
+        let (_, at) = newest.ok_or("no process has a log")?;
+        self.note(at, "recoveries that an old promise has blocked");
+        self.recovering.participants.clear();
+        let consent = Consent {
+            accepts_loss: true,
+            bump_revision: restore::BUMP_REVISION,
+        };
+        self.recover_survivor(at, consent)
     }
 
     /// The start of a survivor makes the new cluster. That needs a real directory, so the process starts again afterwards.

@@ -70,8 +70,9 @@ impl Site {
         }
         let committed = own.stages.raft.leadership().committed;
         let current = self.members.iter().filter(|it| {
-            let seen = it.running.as_ref().map(|it| it.stages.raft.leadership());
-            voters.contains(&it.id) && seen.is_some_and(|it| it.last_index >= committed)
+            // A member that has just started has not reported its log yet.
+            let log = it.running.as_ref().map(|it| it.stages.raft.core());
+            voters.contains(&it.id) && log.is_some_and(|it| it.last_index() >= committed)
         });
         if current.count() <= voters.len() / 2 {
             self.violation = Some(format!(
