@@ -82,10 +82,10 @@ impl Machine {
         goal: LogIndex,
         decide: impl FnOnce(&Admission<'_>) -> T,
     ) -> T {
-        let (own, health) = (
-            &self.running_joiner(seen).unwrap_or_default(),
-            &self.run.health,
-        );
+        let mut own = self.running_joiner(seen).unwrap_or_default();
+        // An admission ends with the promotion, and only the next round stores that.
+        (own.orders.admitted_urls).clone_from(&self.record.orders.admitted_urls);
+        let (own, health) = (&own, &self.run.health);
         seen.with_applied_facts(answers, goal, |facts| {
             decide(&Admission { facts, own, health })
         })

@@ -186,3 +186,28 @@ fn an_admission_ends_with_the_first_later_voter_at_its_url() {
     assert!(used.admits(url));
     assert!(!used.after_recovery(ClusterId(7)).admits(url));
 }
+
+#[test]
+fn an_admission_ends_before_its_end_is_stored() {
+    let mut leader = machine(1, DEFAULT, false);
+    let seen = Observation {
+        has_authentication: true,
+        ..voter(&mut leader, 1)
+    };
+    let mut orders = Orders::default();
+    orders.admit_url(&urls(3).concat(), MemberId::NONE, LogIndex::ZERO);
+    leader.ordered(&orders);
+    let stored = Event::Stored(Ok(Box::new(leader.record().clone())));
+    leader.handle(stored, &seen, Duration::ZERO);
+    let ask = |leader: &mut Machine| serve(leader, &seen, DEFAULT, request(3, DEFAULT, 7));
+    assert_eq!(ask(&mut leader), Ok(()));
+
+    // The newcomer votes, and leaves before the leader has written its record again.
+    let promoted = Observation {
+        cluster: voters(&[1, 2, 3]).into(),
+        ..seen.clone()
+    };
+    leader.handle(Event::Tick, &promoted, Duration::ZERO);
+    let refusal = Refusal::NotAdmitted(urls(3).concat());
+    assert_eq!(ask(&mut leader), Err(Failure::Refused(refusal)));
+}
