@@ -65,7 +65,8 @@ pub enum Defect {
     Database,
     /// The log is missing, damaged or outdated, or its ID was replaced.
     Log,
-    /// The voters have confirmed the removal of a member with `--join`. A restore that has never run cannot record that.
+    /// A member with `--join` has given its log up, after its removal or after `etcdutl trust`. A restore that has never run
+    /// never has this defect.
     Removal,
     /// Anything else: a failed read, the directory of another member, or committed entries that the cluster lacks.
     Other,

@@ -83,7 +83,7 @@ impl Machine {
         decide: impl FnOnce(&Admission<'_>) -> T,
     ) -> T {
         let mut own = self.running_joiner(seen).unwrap_or_default();
-        // An admission ends with the promotion, and only the next round stores that.
+        // The statement has the stored orders. Those still list an admission as unused until the round after its promotion.
         (own.orders.admitted_urls).clone_from(&self.record.orders.admitted_urls);
         let (own, health) = (&own, &self.run.health);
         seen.with_applied_facts(answers, goal, |facts| {
