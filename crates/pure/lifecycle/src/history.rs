@@ -132,7 +132,7 @@ pub fn has_begun(cluster: &Cluster) -> bool {
 /// A member that was added later takes the mark from the others, because they may have agreed on [`History::UNSEEN`].
 pub fn mark_of(own_id: MemberId, before: &Cluster, after: &Cluster, data: &[u8]) -> Option<u64> {
     // All members that have published themselves may have been removed since. Before the first entry that publishes, only
-    // `--force-new-cluster` removes members, and it leaves one.
+    // `--force-new-cluster` changes the membership, and it leaves one member.
     let is_first = !has_begun(before) && (before.removed.is_empty() || before.members.len() == 1);
     (is_first && has_begun(after) && before.member(own_id).is_some()).then(|| digest(data))
 }

@@ -13,7 +13,7 @@ use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
 
 use crate::answer::{Answer, Answers, Request, Running, running_at};
-use crate::history::has_published;
+use crate::history::{has_begun, has_published};
 use crate::succession::{
     Entries, listed_predecessor, returning_voter, same_urls, unused_successor, urls_of,
 };
@@ -365,7 +365,11 @@ impl Facts<'_> {
     /// Returns what this member can do for a change that is due.
     pub(crate) fn step_for(&self, change: Change) -> Result<Step, Refusal> {
         if self.leads() {
-            return Ok(Step::Propose(change));
+            // The first publication defines the mark only if no change precedes it; see `mark_of`. The leader is about to publish.
+            return match has_begun(self.cluster) {
+                true => Ok(Step::Propose(change)),
+                false => Err(Refusal::NotLeader),
+            };
         }
         let leader = self.leader.and_then(|id| self.cluster.member(id));
         let urls = urls_of(leader);

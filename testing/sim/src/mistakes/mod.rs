@@ -4,6 +4,7 @@
 //!
 //! - A follower has the same keys as its leader at the same index.
 //! - A history has one election in a term, and equal bytes at an equal index and term.
+//! - A member has its mark before it acknowledges a write.
 //! - A leader has every write that its history has acknowledged.
 //! - With `--join`, a directory runs only at an address that its cluster has listed for it.
 //! - A rejoin removes a voter only while a quorum of the others has all committed entries.

@@ -326,9 +326,11 @@ impl Site {
         {
             (machine.serves, machine.contents.has_data) = (true, true);
             if let Some(key) = key {
+                if history.mark.is_none() {
+                    return Err(format!("{} acknowledges {key} without a mark", name(at)));
+                }
                 machine.contents.last_key = Some(key.clone());
-                self.acknowledged
-                    .extend(history.mark.map(|_| (history, key)));
+                self.acknowledged.push((history, key));
                 self.stats.count("writes answered");
             }
         }

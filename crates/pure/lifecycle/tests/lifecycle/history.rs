@@ -1,7 +1,11 @@
 //! Which entry defines the mark of a history, and which members a fork admits.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use ferrite_lifecycle::answer::{Answer, Answers, Request, Starting};
 use ferrite_lifecycle::directory::{Identity, wait_for_volumes};
 use ferrite_lifecycle::history::{History, Introduction, Verdict, judge, mark_of};
+use ferrite_lifecycle::rejoin::{Change, Facts, Link, Refusal, Step, answer_request};
 use ferrite_membership::{Cluster, ClusterId, Member};
 use ferrite_proto::MemberId;
 
@@ -27,6 +31,48 @@ fn a_history_gets_no_second_mark_after_its_published_members_were_removed() {
         "--force-new-cluster after a restore"
     );
     assert!(!defines_mark(&[1, 2], &[3]));
+}
+
+#[test]
+fn a_leader_replaces_no_member_before_the_history_has_its_mark() {
+    let urls = |id| vec![format!("http://m{id}:2380")];
+    let voter = |id| Member {
+        id: MemberId(id),
+        peer_urls: urls(id),
+        ..Member::default()
+    };
+    let request = Request {
+        peer_urls: urls(3),
+        lost_id: MemberId(3),
+        ..Request::default()
+    };
+    let wiped = Answer::Starting(Starting {
+        request: Some(request.clone()),
+        ..Starting::default()
+    });
+    let answers = Answers::from([(request.peer_urls[0].clone(), wiped)]);
+    let step = |cluster: &Cluster| {
+        let facts = Facts {
+            id: MemberId(1),
+            leader: Some(MemberId(1)),
+            cluster,
+            links: &BTreeMap::from([1, 2].map(|id| (MemberId(id), Link::Stable))),
+            behind: &BTreeSet::new(),
+            is_corrupt: false,
+            answers: &answers,
+        };
+        answer_request(&facts, &request)
+    };
+    let mut cluster = Cluster::from_members(ClusterId(7), [1, 2, 3].map(voter));
+    cluster.max_learners = 1;
+    assert_eq!(step(&cluster), Err(Refusal::NotLeader));
+    let published = cluster.set_attributes(MemberId(1), "a".into(), vec!["http://a:1".into()]);
+    published.expect("a member");
+    let removal = step(&cluster);
+    assert!(
+        matches!(removal, Ok(Step::Propose(Change::Remove(MemberId(3), _)))),
+        "{removal:?}"
+    );
 }
 
 #[test]
