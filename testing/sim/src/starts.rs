@@ -3,7 +3,9 @@
 use ferrite_lifecycle::command::{Command, Reply};
 use ferrite_lifecycle::{Reason, Topic, repair};
 use ferrite_node::StartError;
+use ferrite_node::handle::sender_check::Gatekeeper as _;
 use ferrite_node::recovery::recover::Recovered;
+use ferrite_proto::raftpb::{HardState, Message, MessageType};
 use ferrite_supervisor::start::{Attempt, Start};
 
 use crate::member::{Member, TICK_US, initial_cluster, name};
@@ -37,8 +39,27 @@ impl World {
         }
     }
 
-    /// A careful founder waits for an answer from every voter. A voter without a log answers only once the cluster has a leader.
-    /// No member can tell that state from two lost disks, so the operator runs `etcdutl trust`, as the founder advises.
+    /// Whether a founder refuses its vote to the newest log, because a voter has stated an entry and lost it in a power failure.
+    fn is_floor_above_all_logs(&self, founder: &Member) -> bool {
+        let log_end = |member: &Member| {
+            let seen = member.running.as_ref()?.stages.raft.leadership();
+            Some((seen.last_term, seen.last_index))
+        };
+        let newest = self.members.iter().filter_map(log_end).max();
+        let (log_term, index) = newest.unwrap_or_default();
+        let request = Message {
+            msg_type: MessageType::MsgPreVote as i32,
+            log_term,
+            index,
+            ..Message::default()
+        };
+        let own = || (HardState::default(), log_end(founder).unwrap_or_default());
+        !founder.supervisor.gate().admits_message(&request, own)
+    }
+
+    /// A careful founder waits for an answer from every voter, and then for a log as new as their answers. A voter without a log
+    /// answers only once the cluster has a leader. No member can tell these waits from two lost disks, so the operator runs
+    /// `etcdutl trust`, as the founder advises.
     fn trust_if_asked(&mut self, member_index: usize) {
         let is_due = |since| self.now > since + OPERATOR_WAITS_US;
         if !self.faults_ended_at.is_some_and(is_due) {
@@ -48,7 +69,7 @@ impl World {
         let lacks_log = |it: &Member| it.running.is_none() && (it.run == 0 || it.is_rejoining);
         let way_out = Reason::BelowFloor.wait().way_out;
         let is_asked = !member.is_rejoining
-            && self.members.iter().any(lacks_log)
+            && (self.members.iter().any(lacks_log) || self.is_floor_above_all_logs(member))
             && (member.supervisor.view().waits.iter()).any(|it| it.way_out == way_out);
         let command = is_asked.then_some((member.run, Command::Trust(None)));
         if member.supervisor.command(command) == Some(Reply::Keeps) {

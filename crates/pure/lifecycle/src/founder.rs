@@ -14,6 +14,9 @@
 //! 3. Each lost vote was for a term up to the floor, so the founder votes only in later ones, and follows no earlier leader.
 //! 4. Each entry that it has helped to commit is in the newest log, so it votes for no older log until it has that log itself.
 //!
+//! A voter also states the entries that it has not synced yet, because it may still commit them by the lost acknowledgement. If a power
+//! failure takes them, the floor is above every log. The founder cannot tell that from another lost disk, so it waits for `etcdutl trust`.
+//!
 //! A voter of etcd states neither term nor log, and sets no floor. It tells only whether it remembers the founder, and etcd 3.5.1 can
 //! forget one if it is killed before its next write.
 
