@@ -681,7 +681,12 @@ async fn peer_metrics_count_members_traffic_and_failures() {
     .await;
     assert!(page.sum("etcd_network_peer_sent_bytes_total", &["To="]) > 100.0);
     assert!(page.sum("etcd_network_peer_received_bytes_total", &["From="]) > 100.0);
-    let committed = page.value("etcd_server_proposals_committed_total");
+    // The leader decides the version only while all members answer, and the version-2 store counts it.
+    let before_loss = shows("the cluster's version is decided", member, |page| {
+        page.sum("etcd_cluster_version", &["3.7"]) > 0.0
+    })
+    .await;
+    let committed = before_loss.value("etcd_server_proposals_committed_total");
 
     cluster.member(behind).kill9();
     shows("the lost member is missed", member, |page| {
