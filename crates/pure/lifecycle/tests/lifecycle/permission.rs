@@ -38,6 +38,8 @@ fn voter(machine: &mut Machine, id: u64) -> Observation {
     let mut cluster = voters(&[1, 2]);
     (cluster.max_learners, cluster.version) = (1, Some(Version::new(3, 7, 0)));
     let ids = [MemberId(1), MemberId(2)];
+    let published = cluster.set_attributes(ids[0], "m1".into(), vec!["http://m1:2379".into()]);
+    published.expect("a member");
     Observation {
         leader: ids[0],
         links: ids.map(|id| (id, Link::Stable)).into(),
