@@ -647,6 +647,22 @@ async fn calls_are_counted_by_the_version_that_clients_name() {
     assert_eq!(page.value(&unary("3.4")), 2.0);
 }
 
+/// ME-35: the writes are the three members in the version-2 store, their attributes, and the cluster version.
+async fn store_operations_are_counted(member: &Member) {
+    shows("the store's operations are counted", member, |page| {
+        let store = |kind: &str, action: &str| {
+            page.value(&format!(
+                "etcd_debugging_store_{kind}_total{{action=\"{action}\"}}"
+            ))
+        };
+        let reads = store("reads", "getRecursive");
+        reads >= 1.0
+            && store("writes", "create") == 3.0 * reads
+            && store("writes", "set") == 4.0 * reads
+    })
+    .await;
+}
+
 /// In a cluster of three, one member is down so long that it needs a snapshot, and then becomes the leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_metrics_count_members_traffic_and_failures() {
@@ -704,19 +720,7 @@ async fn peer_metrics_count_members_traffic_and_failures() {
     })
     .await;
     assert!(page.value("etcd_server_proposals_committed_total") >= committed + 200.0);
-    // ME-35: the writes are the three members in the version-2 store, their attributes, and the cluster version.
-    shows("the store's operations are counted", member, |page| {
-        let store = |kind: &str, action: &str| {
-            page.value(&format!(
-                "etcd_debugging_store_{kind}_total{{action=\"{action}\"}}"
-            ))
-        };
-        let reads = store("reads", "getRecursive");
-        reads >= 1.0
-            && store("writes", "create") == 3.0 * reads
-            && store("writes", "set") == 4.0 * reads
-    })
-    .await;
+    store_operations_are_counted(member).await;
     assert_eq!(page.value("etcd_debugging_store_watchers"), 0.0);
     assert!(page.value("etcd_disk_wal_fsync_duration_seconds_count") >= 1.0);
     assert!(page.value("etcd_disk_wal_write_bytes_total") > 200.0);
