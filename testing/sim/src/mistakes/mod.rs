@@ -4,7 +4,7 @@
 //!
 //! - A follower has the same keys as its leader at the same index.
 //! - A history has one election in a term, and equal bytes at an equal index and term.
-//! - A member has its mark before it acknowledges a write.
+//! - A member has its mark before it acknowledges a write, unless a disk has failed to store a mark.
 //! - A leader has every write that its history has acknowledged.
 //! - With `--join`, a directory runs only at an address that its cluster has listed for it.
 //! - A rejoin removes a voter only while a quorum of the others has all committed entries.
@@ -130,6 +130,8 @@ pub(crate) struct Site {
     /// The orders for members with `--join`.
     ordered: joins::Ordered,
     recovering: commands::Recovering,
+    /// A process has ended with a mark that its disk does not have.
+    has_lost_mark: bool,
     /// A violation that was found during a question.
     violation: Option<String>,
     /// What has happened, for the report of a violation.
@@ -161,6 +163,7 @@ pub(crate) fn run(seed: u64, scene: Scene) -> Report {
         forced: None,
         ordered: joins::Ordered::default(),
         recovering: commands::Recovering::default(),
+        has_lost_mark: false,
         violation: None,
         events: Vec::new(),
         stats: Stats::default(),
@@ -367,7 +370,12 @@ impl Site {
 
     /// Ends a process by a kill or a power failure. It starts again after this many ticks.
     fn stop(&mut self, at: usize, ticks: u64) {
-        self.members[at].crash(self.rng.per_mille(500));
+        let mark = (self.running(at)).and_then(|it| it.history.own().identity().history.mark);
+        let member = &mut self.members[at];
+        member.crash(self.rng.per_mille(500));
+        let stored = read_identity(&member.faulty_disk, &member.config.directory());
+        let has_mark = matches!(stored, Ok(Some(it)) if it.history.mark.is_some());
+        self.has_lost_mark |= mark.is_some() && !has_mark;
         let machine = &mut self.machines[at];
         (machine.serves, machine.is_removed, machine.down_until) =
             (false, false, self.tick + ticks);

@@ -326,11 +326,12 @@ impl Site {
         {
             (machine.serves, machine.contents.has_data) = (true, true);
             if let Some(key) = key {
-                if history.mark.is_none() {
+                if history.mark.is_none() && !self.has_lost_mark {
                     return Err(format!("{} acknowledges {key} without a mark", name(at)));
                 }
                 machine.contents.last_key = Some(key.clone());
-                self.acknowledged.push((history, key));
+                self.acknowledged
+                    .extend(history.mark.map(|_| (history, key)));
                 self.stats.count("writes answered");
             }
         }
