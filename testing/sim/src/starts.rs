@@ -1,5 +1,6 @@
 //! Starts members with the production code, which may repair or rejoin them, and checks that it heals only what is damaged.
 
+use ferrite_datadir::fault_marker::Marker;
 use ferrite_lifecycle::command::{Command, Reply};
 use ferrite_lifecycle::{Reason, Topic, repair};
 use ferrite_node::StartError;
@@ -136,7 +137,11 @@ impl World {
 
     fn attempt(&mut self, member_index: usize) -> Result<Attempt, StartError> {
         let had_database = self.has_database(member_index);
-        self.members[member_index].begin_start();
+        let member = &mut self.members[member_index];
+        // A crash can follow the marker before the log stage has reported it.
+        let marker = Marker::of(&member.faulty_disk, &member.config.directory());
+        member.faulted |= member.went_back && member.disk.content(marker.path()).is_some();
+        member.begin_start();
         let donors = self.network_of(member_index);
         let reaches = |from, to| donors.world.reaches(from, to);
         let ports = PeerPorts::new(&donors.world.members, member_index, &reaches);
